@@ -21,6 +21,9 @@ use crate::support::Outcome;
 /// The file that lists the first digits of each job record. Releases without jobs have no such file.
 const JOB_STARTS: &str = "job-starts.json";
 
+/// The last digits in the first scheduling of a job whose period is `YEAR`: the attempt, the period's hash and the outcome.
+const YEARLY_SCHEDULE: &str = "015941";
+
 /// The data that one service of a release has left in its database and in its lock store.
 pub(crate) struct Dump {
     folder: PathBuf,
@@ -81,8 +84,9 @@ impl Dump {
     /// Reads a file of the dump, and moves its job records to the present. A record counts only in the period of its start.
     fn read(&self, name: &str) -> Outcome<String> {
         let file = self.folder.join(name);
-        let mut text =
+        let text =
             fs::read_to_string(&file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+        let mut text = backdate_first_scheduling(text);
 
         let job_starts = self.folder.join(JOB_STARTS);
         if job_starts.exists() {
@@ -100,6 +104,15 @@ impl Dump {
 
     fn write_json(&self, name: &str, value: &impl Serialize) -> Outcome {
         Ok(fs::write(self.folder.join(name), serde_json::to_string_pretty(value)? + "\n")?)
+    }
+}
+
+/// Moves the first scheduling in `text`, if any, to the year 2001.
+fn backdate_first_scheduling(text: String) -> String {
+    let mut numbers = text.split(|character: char| !character.is_ascii_digit());
+    match numbers.find(|number| number.len() == 19 && number.ends_with(YEARLY_SCHEDULE)) {
+        Some(record) => text.replace(record, &format!("1000000000000{YEARLY_SCHEDULE}")),
+        None => text,
     }
 }
 

@@ -1,15 +1,13 @@
 //! Each test covers one format that `stored` and `every_store` do not share between the versions.
 
-use std::time::Duration;
-
 use tokio::time::timeout;
 use zklock::{Error, Locks, LostReason, sqlx};
 use zklock_testkit::{Redis, ZooKeeper};
 
 use crate::{
     counting::counter,
-    support::{Outcome, SOON, chroot, mariadb, postgres, soon, until_answered},
-    versions::{CountUnder::FairLockAndFence, Service, new, old},
+    support::{Outcome, SOON, mariadb, postgres, soon, until_answered},
+    versions::{CountUnder::FairLockAndFence, Refused, Service, new, old},
 };
 
 #[tokio::test]
@@ -17,20 +15,35 @@ async fn an_unused_fence_row_of_the_other_version_is_replaced() -> Outcome {
     const UNUSED: &str =
         "SELECT count(*) FROM zklock_fence WHERE path = '/counted/one' AND writer = 'unused'";
 
+    async fn roll_back_old(first: &old::OnMariaDb) -> Outcome {
+        let mut tx = first.pool.begin().await?;
+        first.locks.mutex("/counted/one").timeout(SOON).until_commit(&mut tx).await?;
+        Ok(tx.rollback().await?)
+    }
+
+    async fn roll_back_new(first: &new::OnMariaDb) -> Outcome {
+        assert_eq!(lock_and_fail(&first.locks).await.map_err(|error| error.kind), Err("body"));
+        Ok(())
+    }
+
+    #[zklock::transactional(isolation = "read committed", timeout = "60s", locks = locks)]
+    async fn lock_and_fail(locks: &Locks, #[tx] tx: &mut sqlx::MySqlConnection) -> Result<(), Refused> {
+        locks.mutex("/counted/one").until_commit(tx).await?;
+        Err(Refused::by_body("the body fails"))
+    }
+
     macro_rules! check {
-        ($first:ident, $second:ident, $database:expr) => {
+        ($first:ident, $roll_back:ident, $second:ident, $database:expr) => {
             let database = $database;
-            let first = $first::OnMariaDb::open("memory:", &database, 2).await?;
-            // On a slow machine the second connection may be too late to create the row, so repeat the call.
-            loop {
-                let mut tx = first.pool.begin().await?;
-                first.locks.mutex("/counted/one").timeout(SOON).until_commit(&mut tx).await?;
-                tx.rollback().await?;
-                if first.number(UNUSED).await? == 1 {
-                    break;
-                }
+            // On a slow machine the second connection may be too late to create the row, so repeat the call. At READ
+            // COMMITTED, only the first call of a service uses that connection.
+            let mut has_row = false;
+            while !has_row {
+                let first = $first::OnMariaDb::open("memory:", &database, 2).await?;
+                $roll_back(&first).await?;
+                has_row = first.number(UNUSED).await? == 1;
+                first.close().await;
             }
-            first.close().await;
 
             // This service has another lock store, so a row without the mark would refuse it.
             let second = counter::<$second::OnMariaDb>(&database, &database).await?;
@@ -41,42 +54,11 @@ async fn an_unused_fence_row_of_the_other_version_is_replaced() -> Outcome {
     }
     let (one, other) = (mariadb().await?, mariadb().await?);
     timeout(SOON, async {
-        check!(old, new, one);
-        check!(new, old, other);
+        check!(old, roll_back_old, new, one);
+        check!(new, roll_back_new, old, other);
         Ok(())
     })
     .await?
-}
-
-#[tokio::test]
-async fn a_lock_that_looks_like_a_waiting_room_is_listed_under_its_own_path() -> Outcome {
-    let chroot = chroot().await?;
-    let old = old_zklock::Locks::builder(&chroot.url()).default_timeout(None).await?;
-    let _held = old.mutex("/a (waiting)").acquire().await?;
-
-    let new = Locks::builder(&chroot.url()).await?;
-    let page = new.admin().list("/", None, 10).await?;
-    let listed: Vec<_> = page.locks.iter().map(|lock| (lock.path.as_str(), lock.holders.len())).collect();
-    assert_eq!(listed, [("/a (waiting)", 1)]);
-    Ok(())
-}
-
-#[tokio::test]
-async fn the_functions_of_until_commit_exclude_each_other() -> Outcome {
-    let database = postgres().await?;
-    let old = old::OnPostgres::open(&database, &database, 2).await?;
-    let mut tx = old.pool.begin().await?;
-    old.locks.mutex("/a").timeout(SOON).until_commit(&mut tx).await?;
-    tx.commit().await?;
-    assert_eq!(old.number("SELECT count(*) FROM pg_proc WHERE proname = 'zklock_until_commit_v2'").await?, 1);
-
-    let new = Locks::database(old.pool.clone()).default_timeout(SOON).await?;
-    let mut tx = old.pool.begin().await?;
-    new.mutex("/a").until_commit(&mut tx).await?;
-    let mut other = old.pool.begin().await?;
-    let refused = old.locks.mutex("/a").wait(Duration::ZERO).until_commit(&mut other).await;
-    assert_eq!(refused.err().map(|error| error.kind()), Some("busy"));
-    Ok(tx.commit().await?)
 }
 
 #[tokio::test]

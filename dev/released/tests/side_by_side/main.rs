@@ -4,13 +4,16 @@
 //! `versions` puts both behind common traits, so each test is written once and runs with the versions in
 //! either role. Every `Locks` has its own session, so two of them behave like two processes. `counting` and
 //! `contention` start real child processes. The data of older releases comes from the files that `dump`
-//! restores.
+//! restores. `ledger` has the forms of locked call that differ between the versions, with which `upgrade` rehearses the
+//! changelog's order of an upgrade.
 
 mod contention;
 mod counting;
 mod dump;
 mod every_store;
 mod formats;
+mod joined;
+mod ledger;
 mod once;
 mod owners;
 mod roles;
@@ -19,4 +22,5 @@ mod stored;
 mod support;
 mod ttl;
 mod until_commit;
+mod upgrade;
 mod versions;

@@ -9,7 +9,7 @@ use zklock::Locks;
 use self::libraries::Library;
 use crate::{
     counting::counter,
-    support::{Outcome, SOON, chroot, postgres},
+    support::{Outcome, SOON, postgres},
     versions::{CountUnder::FairLockAndFence, Service as _, old},
 };
 
@@ -28,22 +28,12 @@ const ROUNDS: i64 = 20;
 #[tokio::test]
 async fn g01_old_calls_and_until_commit_count_exactly_on_postgres() -> Outcome {
     let database = postgres().await?;
-    count_exactly(&database, &database).await
-}
-
-#[tokio::test]
-async fn g01_old_calls_and_until_commit_count_exactly_on_zookeeper() -> Outcome {
-    let chroot = chroot().await?;
-    count_exactly(&chroot.url(), &postgres().await?).await
-}
-
-async fn count_exactly(store: &str, database: &str) -> Outcome {
-    let old = counter::<old::OnPostgres>(store, database).await?;
+    let old = counter::<old::OnPostgres>(&database, &database).await?;
     old.count(FairLockAndFence, "one").await?;
-    let new = Locks::builder(store).default_timeout(SOON).default_wait(SOON).await?;
+    let new = Locks::builder(&database).default_timeout(SOON).default_wait(SOON).await?;
     for library in LIBRARIES {
         let before = old.number("SELECT value FROM counter").await?;
-        let mut tx = library.begin(database).await;
+        let mut tx = library.begin(&database).await;
         let old_calls = async {
             for _ in 0..ROUNDS {
                 old.count(FairLockAndFence, "one").await?;

@@ -28,6 +28,7 @@ pub(crate) trait Service: Sized {
 
     async fn clean_fence(&self) -> Outcome<u64>;
     async fn adopt_fence(&self) -> Outcome<u64>;
+    async fn add_fence_owner(&self) -> Outcome;
 }
 
 /// The kind of lock that protects an increment.
@@ -203,6 +204,10 @@ macro_rules! service {
 
             async fn adopt_fence(&self) -> crate::support::Outcome<u64> {
                 Ok(self.locks.adopt_fence(&self.pool, None).await?)
+            }
+
+            async fn add_fence_owner(&self) -> crate::support::Outcome {
+                Ok(self.locks.add_fence_owner(&self.pool).await?)
             }
         }
     };

@@ -4,10 +4,11 @@
 //! of 0.1.1 adds each store's tables and a record of `once`. Releases 0.1.2 to 0.1.4 each add a version of the
 //! PostgreSQL function. The dump of 0.1.12 also has job records, every form of record of `once`, the mark `unused`,
 //! the copy of ZooKeeper's id, and Redis keys with a prefix. That of 0.2.0 adds the owner of the fence table, version 2
-//! of the records of `once` and of the function of `until_commit`, and SQLite's stamp.
+//! of the records of `once` and of the function of `until_commit`, and SQLite's stamp. That of 0.3.0 adds the list of
+//! owners and a job's first scheduling.
 //!
 //! A restore moves job records into the current period, and makes ZooKeeper's stamp and the keys of Redis name the
-//! running server, so that the data looks as it would during an upgrade.
+//! running server, so that the data looks as it would during an upgrade. It moves a first scheduling to an earlier period.
 
 use tokio::time::timeout;
 use zklock::sqlx::{self, MySqlPool, PgPool};
@@ -22,12 +23,13 @@ use super::{
 use crate::{
     dump::{Dump, Servers},
     once::{self, Form},
+    owners::{assert_refused, count},
     support::{Outcome, SOON, postgres},
     versions::{CountUnder::FairLockAndFence, new, old},
 };
 
 /// The release that `old` links, under which `write_missing_dumps` stores its dumps.
-const PREVIOUS_RELEASE: &str = "cf3775b";
+const PREVIOUS_RELEASE: &str = "f7bdb16";
 
 const UNUSED_ROWS: &str = "SELECT count(*) FROM zklock_fence WHERE writer = 'unused'";
 
@@ -69,6 +71,11 @@ dumps!(
 );
 dumps!(
     vcf3775b, "cf3775b", continue_from_0_2_0,
+    zookeeper: OnPostgres, redis: OnPostgres, redis_with_prefix: OnSqlite,
+    postgres: OnPostgres, mariadb: OnMariaDb, sqlite: OnSqlite
+);
+dumps!(
+    vf7bdb16, "f7bdb16", continue_from_0_3_0,
     zookeeper: OnPostgres, redis: OnPostgres, redis_with_prefix: OnSqlite,
     postgres: OnPostgres, mariadb: OnMariaDb, sqlite: OnSqlite
 );
@@ -126,6 +133,31 @@ async fn continue_from_0_2_0<New: FullService>(site: &Site, last_token: (String,
     Ok(())
 }
 
+async fn continue_from_0_3_0<New: FullService>(site: &Site, last_token: (String, String)) -> Outcome {
+    continue_from_0_2_0::<New>(site, last_token).await?;
+    jobs::continue_from_first_scheduling(site).await?;
+
+    if let Some(locks) = store_of_added_owner(site).await? {
+        let added = New::open(&locks, &site.database, 1).await?;
+        count(&added, "separate").await?;
+        added.close().await;
+    }
+    if let Some(server) = servers(site).zookeeper {
+        assert_refused::<New>(&format!("{}/stranger", server.url()), &site.database).await?;
+    }
+    Ok(())
+}
+
+/// Returns the store of the second owner of the fence table. That store must have the same id after a restore, which is
+/// true of another chroot and of any Redis server. The dumps of Redis itself therefore have no second owner.
+async fn store_of_added_owner(site: &Site) -> Outcome<Option<String>> {
+    Ok(match servers(site).zookeeper {
+        Some(server) => Some(format!("{}/mail", server.url())),
+        None if site.locks.starts_with("redis:") => None,
+        None => Some(Site::redis().await?.locks),
+    })
+}
+
 #[tokio::test]
 async fn g02_the_dumped_copy_of_the_ensemble_id_outlives_the_roots_id() -> Outcome {
     const ROOT_ID: &str = "/_c_zklock_ensemble";
@@ -163,8 +195,14 @@ async fn write<Old: FullService>(store: &str) -> Outcome {
     let job_starts = jobs::store_records(&old).await?;
     once::store_records(&old).await?;
     old.close().await;
+    jobs::store_first_scheduling(&site).await?;
 
     let last_token = cases::store_data::<Old>(&site).await?;
+    if let Some(locks) = store_of_added_owner(&site).await? {
+        let added = Old::open(&locks, &site.database, 1).await?;
+        added.add_fence_owner().await?;
+        added.close().await;
+    }
     dump.write(&servers(&site), &last_token, &job_starts).await
 }
 

@@ -2,13 +2,18 @@
 
 use std::{cell::Cell, time::SystemTime};
 
-use tokio::{sync::oneshot, try_join};
+use tokio::{
+    sync::{mpsc, oneshot},
+    try_join,
+};
+use zklock_fixtures::jobs::YEAR;
 
 use super::{Site, cases::close, service::FullService};
-use crate::support::{Outcome, until};
+use crate::support::{Outcome, SOON, until};
 
 const SUCCEEDED: &str = "/jobs/succeeded";
 const FAILED: &str = "/jobs/failed";
+const SCHEDULED: &str = "/jobs/scheduled";
 
 /// A job succeeds once in its period, whether `B` calls it after the run of `A` or during that run.
 pub(super) async fn runs_once<A: FullService, B: FullService>(site: &Site) -> Outcome {
@@ -53,6 +58,44 @@ pub(super) async fn continue_from_records(service: &impl FullService) -> Outcome
     assert!(runs(service, FAILED).await?, "the job has no second attempt");
     let (_, attempt, outcome) = service.job_record(FAILED).await?;
     assert_eq!((attempt, outcome.as_str()), (2, "succeeded"));
+    Ok(())
+}
+
+/// Lets the previous release schedule a new yearly job, which leaves the record of its first scheduling.
+pub(super) async fn store_first_scheduling(site: &Site) -> Outcome {
+    async fn body(_: &old_zklock::Guard) -> Result<(), old_zklock::Error> {
+        Ok(())
+    }
+
+    let old = old_zklock::Locks::builder(&site.locks).await?;
+    let job = old.mutex(SCHEDULED).timeout(SOON).once_per(YEAR);
+    old.schedule(move || job.clone().run(body))?;
+
+    let is_stored = async || {
+        let list = old_zklock::__private::list_jobs(&old.admin(), SCHEDULED, drop).await;
+        list.expect("the jobs can be listed").records.contains_key(SCHEDULED)
+    };
+    until("the first scheduling", is_stored).await?;
+    old.close().await;
+    Ok(())
+}
+
+/// Checks that today's schedule runs the job at once, because the restored first scheduling precedes the current period.
+/// A schedule that ignored that record would wait for the next period.
+pub(super) async fn continue_from_first_scheduling(site: &Site) -> Outcome {
+    let new = zklock::Locks::builder(&site.locks).migrate(site.migrate).await?;
+    let list = zklock::__private::list_jobs(&new.admin(), SCHEDULED, drop).await?;
+    assert!(list.records[SCHEDULED].is_only_scheduled());
+
+    let (report, mut runs) = mpsc::unbounded_channel();
+    let job = new.mutex(SCHEDULED).timeout(SOON).once_per(YEAR);
+    new.schedule(move || {
+        let report = report.clone();
+        job.clone().run(async move |_: &zklock::Guard| Outcome::Ok(report.send(())?))
+    })?;
+
+    runs.recv().await.ok_or("the schedule has ended")?;
+    new.close().await;
     Ok(())
 }
 

@@ -2,11 +2,12 @@
 //!
 //! `cases` and `jobs` have the checks, `service` adapts both versions to one trait, and this file runs each
 //! check on each store, with the versions in both roles. `dumps` runs the checks of stored data on the
-//! committed dumps.
+//! committed dumps, and `notes` has the one check in which the versions cannot swap their roles.
 
 mod cases;
 mod dumps;
 mod jobs;
+mod notes;
 mod service;
 
 use tokio::{sync::OnceCell, time::timeout};
@@ -140,6 +141,11 @@ macro_rules! store {
                 g14_a_key_runs_once_across_the_versions => cases::keys_run_once,
                 a_job_runs_once_across_the_versions => jobs::runs_once
             );
+
+            #[tokio::test]
+            async fn the_release_works_beside_deadlock_notes() -> Outcome {
+                timeout(SOON, notes::do_not_disturb_the_release(&Site::$store().await?)).await?
+            }
 
             #[tokio::test]
             async fn g01_old_and_new_processes_count_exactly() -> Outcome {

@@ -1,5 +1,5 @@
-//! The functions with `once`, which both versions spell alike. Those with a `scope` continue the records of 0.1, so
-//! they have the names that the dumps of that release contain.
+//! The functions with `once`, which both versions spell alike, except for one. Those with a `scope` continue the records
+//! of 0.1, so they have the names that the dumps of that release contain.
 
 use axum::{Json, http::StatusCode};
 
@@ -18,12 +18,76 @@ impl From<zklock::Error> for Rejection {
     }
 }
 
+/// Defines the function of [`Form::UntilCommit`], and its caller.
+macro_rules! request_until_commit {
+    (old_zklock, $service:ty, $connection:ident) => {
+        until_commit!(old_zklock, $connection);
+
+        async fn request_until_commit(service: &$service, key: &str, cents: i64) -> Result<i64, Refused> {
+            let mut tx = service.pool.begin().await?;
+            let effect = until_commit(&service.locks, key, cents, &mut tx).await?;
+            tx.commit().await?;
+            Ok(effect)
+        }
+    };
+    (zklock, $service:ty, PgConnection) => {
+        until_commit!(zklock, PgConnection);
+
+        async fn request_until_commit(service: &$service, key: &str, cents: i64) -> Result<i64, Refused> {
+            let body = async |tx: &mut sqlx::PgConnection| until_commit(&service.locks, key, cents, tx).await;
+            service.locks.transaction(body).await
+        }
+    };
+    (zklock, $service:ty, $connection:ident) => {
+        #[zk_lock(
+                            path = "/until", locks = locks, transactional,
+                            once(
+                                name = "side_by_side::once::old::_::until_commit",
+                                key = "{key}", same = "{cents}", scope = "/until"
+                            )
+                        )]
+        async fn join(
+            locks: &Locks,
+            key: &str,
+            cents: i64,
+            #[tx(join)] tx: &mut sqlx::$connection,
+        ) -> Result<i64, Refused> {
+            add_effect(tx).await
+        }
+
+        async fn request_until_commit(service: &$service, key: &str, cents: i64) -> Result<i64, Refused> {
+            join(&service.locks, key, cents, &service.pool).await
+        }
+    };
+}
+
+macro_rules! until_commit {
+    ($zklock:ident, $connection:ident) => {
+        #[zk_lock(
+                            path = "/until", locks = locks, until_commit = tx, crate = $zklock,
+                            once(
+                                name = "side_by_side::once::old::_::until_commit",
+                                key = "{key}", same = "{cents}", scope = "/until"
+                            )
+                        )]
+        async fn until_commit(
+            locks: &Locks,
+            key: &str,
+            cents: i64,
+            tx: &mut sqlx::$connection,
+        ) -> Result<i64, Refused> {
+            add_effect(tx).await
+        }
+    };
+}
+
 macro_rules! functions {
     ($zklock:ident, $service:ty, $connection:ident) => {
         const _: () = {
             use $zklock::{LockPath, Locks, zk_lock};
 
             implement_keys!($service, $connection);
+            request_until_commit!($zklock, $service, $connection);
 
             #[zk_lock(
                 path = "/payments/{key}", locks = locks, transactional, crate = $zklock,
@@ -187,22 +251,6 @@ macro_rules! functions {
                 #[tx] tx: &mut sqlx::$connection,
             ) -> Result<(StatusCode, Json<Receipt>), Refused> {
                 Ok((StatusCode::CREATED, Json(Receipt { effect: add_effect(tx).await? })))
-            }
-
-            #[zk_lock(
-                path = "/until", locks = locks, until_commit = tx, crate = $zklock,
-                once(
-                    name = "side_by_side::once::old::_::until_commit",
-                    key = "{key}", same = "{cents}", scope = "/until"
-                )
-            )]
-            async fn until_commit(
-                locks: &Locks,
-                key: &str,
-                cents: i64,
-                tx: &mut sqlx::$connection,
-            ) -> Result<i64, Refused> {
-                add_effect(tx).await
             }
 
             #[zk_lock(

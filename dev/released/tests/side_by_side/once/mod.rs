@@ -48,7 +48,7 @@ pub(crate) enum Form {
     CommittedError,
     /// The result is a status code and a `Json` of axum.
     Response,
-    /// The record belongs to a transaction of the application.
+    /// The function has `until_commit`. Today that needs PostgreSQL, so a joining function replaces it elsewhere.
     UntilCommit,
     /// The call uses `Lock::once` instead of the attribute.
     Builder,
@@ -227,12 +227,7 @@ macro_rules! implement_keys {
                         assert_eq!(status, StatusCode::CREATED);
                         receipt.effect
                     }
-                    Form::UntilCommit => {
-                        let mut tx = self.pool.begin().await?;
-                        let effect = Box::pin(until_commit(locks, key, cents, &mut tx)).await?;
-                        tx.commit().await?;
-                        effect
-                    }
+                    Form::UntilCommit => Box::pin(request_until_commit(self, key, cents)).await?,
                     Form::Builder => {
                         let call = locks.mutex("/built").once("built", key).same(cents.to_string());
                         let body = async |tx: &mut sqlx::$connection| add_effect(tx).await;
