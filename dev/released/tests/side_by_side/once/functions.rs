@@ -19,6 +19,7 @@ impl From<zklock::Error> for Rejection {
 }
 
 /// Defines the function of [`Form::UntilCommit`], and its caller.
+#[rustfmt::skip] // rustfmt indents an attribute with several lines further at each run.
 macro_rules! request_until_commit {
     (old_zklock, $service:ty, $connection:ident) => {
         until_commit!(old_zklock, $connection);
@@ -40,12 +41,12 @@ macro_rules! request_until_commit {
     };
     (zklock, $service:ty, $connection:ident) => {
         #[zk_lock(
-                            path = "/until", locks = locks, transactional,
-                            once(
-                                name = "side_by_side::once::old::_::until_commit",
-                                key = "{key}", same = "{cents}", scope = "/until"
-                            )
-                        )]
+            path = "/until", locks = locks, transactional,
+            once(
+                name = "side_by_side::once::old::_::until_commit",
+                key = "{key}", same = "{cents}", scope = "/until"
+            )
+        )]
         async fn join(
             locks: &Locks,
             key: &str,
@@ -61,15 +62,16 @@ macro_rules! request_until_commit {
     };
 }
 
+#[rustfmt::skip]
 macro_rules! until_commit {
     ($zklock:ident, $connection:ident) => {
         #[zk_lock(
-                            path = "/until", locks = locks, until_commit = tx, crate = $zklock,
-                            once(
-                                name = "side_by_side::once::old::_::until_commit",
-                                key = "{key}", same = "{cents}", scope = "/until"
-                            )
-                        )]
+            path = "/until", locks = locks, until_commit = tx, crate = $zklock,
+            once(
+                name = "side_by_side::once::old::_::until_commit",
+                key = "{key}", same = "{cents}", scope = "/until"
+            )
+        )]
         async fn until_commit(
             locks: &Locks,
             key: &str,
