@@ -35,14 +35,6 @@ async fn entered_again(locks: &Locks, id: u64) -> Result<u64, Error> {
     order(locks, id).await
 }
 
-/// Every call searches these templates, which resemble its path but do not match it.
-#[cfg(feature = "sqlite")]
-#[zk_lock(path = ["/orders/{id}/lines", "/held/{id}.old"], until_commit = tx)]
-#[expect(dead_code, reason = "the function only declares its templates")]
-async fn add_line(id: u64, tx: &mut zklock::sqlx::SqliteConnection) -> Result<(), Error> {
-    Ok(())
-}
-
 /// The three allocations are the path, the hold, and the hold's entry in the call chain.
 #[test]
 #[cfg_attr(target_vendor = "apple", ignore = "each mutex is a further allocation on macOS")]

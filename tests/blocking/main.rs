@@ -2,8 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a thread fails its test by panicking")]
 
-#[cfg(feature = "_all-tests")]
-mod fence_rows;
 mod processes;
 mod reentry;
 mod roles;

@@ -3,10 +3,10 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod at_least;
-#[cfg(feature = "_all-tests")]
-mod fence_rows;
 mod leaders;
 mod once_per;
+#[cfg(feature = "_all-tests")]
+mod open_transactions;
 mod schedule;
 
 #[cfg(feature = "_all-tests")]

@@ -17,8 +17,6 @@ mod free_paths;
 mod graceful;
 mod lists;
 #[cfg(feature = "_all-tests")]
-mod pending_advance;
-#[cfg(feature = "_all-tests")]
 mod runtime_end;
 #[cfg(unix)]
 mod signals;

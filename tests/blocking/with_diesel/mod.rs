@@ -17,7 +17,7 @@ use zklock_fixtures::{Outcome, World, empty, with_long_limits};
 use zklock_testkit::{Direction, Postgres, Proxy};
 
 use self::recipe::{Db, accounts};
-use crate::on_threads;
+use crate::{is_busy, on_threads};
 
 #[tokio::test]
 async fn a_task_connects_and_pays_with_a_password() -> Outcome {
@@ -33,9 +33,10 @@ async fn a_task_connects_and_pays_with_a_password() -> Outcome {
 
 #[test]
 fn a_lock_around_a_serializable_transaction_avoids_conflicts() -> Outcome {
-    on_each_store(|bank| {
+    let zookeeper = wait(World::zookeeper())?;
+    for bank in [open_bank(None)?, open_bank(Some(&zookeeper.url()))?] {
         let subtract_one = |conn: &mut PgConnection| {
-            let balance: i64 = accounts::table.find(1).select(accounts::balance).first(conn)?;
+            let balance = read_balance(conn, 1)?;
             set_balance(conn, 1, balance - 1)
         };
         let results = on_threads(16, |thread| {
@@ -43,14 +44,38 @@ fn a_lock_around_a_serializable_transaction_avoids_conflicts() -> Outcome {
             lock.run_blocking(|_| bank.db.get()?.build_transaction().serializable().run(subtract_one))?
         });
         results.into_iter().collect::<Result<()>>()?;
-        assert_eq!(bank.pay(0, 1, "last")?, 83);
+        assert_eq!(read_balance(&mut *bank.db.get()?, 1)?, 84);
+    }
+    Ok(())
+}
+
+#[test]
+fn g04_a_transaction_is_refused_if_another_store_has_the_locks() -> Outcome {
+    let bank = open_bank(Some("memory:"))?;
+    let error = bank.pay(0, 1, "first").unwrap_err();
+
+    assert!(error.to_string().contains("a transaction that the application began"), "{error}");
+    assert_eq!(kind::<()>(Err(error)), "config");
+    assert_eq!(read_balance(&mut *bank.db.get()?, 1)?, 100);
+    Ok(())
+}
+
+#[test]
+fn g04_a_transaction_above_read_committed_is_refused() -> Outcome {
+    with_bank(|bank| {
+        let lock = |conn: &mut PgConnection| reentrant(&bank.locks[0], conn);
+        // The first call on a database takes other steps than the later ones.
+        for key in ["first", "second"] {
+            assert_eq!(kind(bank.db.get()?.build_transaction().repeatable_read().run(lock)), "config");
+            bank.pay(0, 1, key)?;
+        }
         Ok(())
     })
 }
 
 #[test]
 fn g14_eight_threads_pay_once_per_key() -> Outcome {
-    on_each_store(|bank| {
+    with_bank(|bank| {
         let balances = on_threads(8, |thread| {
             let key = |call| format!("{} {call}", thread / 2);
             (0..10).map(|call| bank.pay(thread % 2, 1, &key(call)).unwrap()).collect::<Vec<_>>()
@@ -65,7 +90,7 @@ fn g14_eight_threads_pay_once_per_key() -> Outcome {
 
 #[test]
 fn g04_the_lock_lasts_until_the_transaction_ends() -> Outcome {
-    on_each_store(|bank| {
+    with_bank(|bank| {
         assert_eq!(kind(locked(&bank.locks[0], &mut bank.db.get()?, |_| Ok(()))), "config");
         bank.db.get()?.transaction(|conn| {
             locked(&bank.locks[0], conn, |conn| set_balance(conn, 1, 50))?;
@@ -75,6 +100,7 @@ fn g04_the_lock_lasts_until_the_transaction_ends() -> Outcome {
                 "config"
             );
             locked(&bank.locks[0], conn, |conn| reentrant(&bank.locks[0], conn))?;
+            assert!(is_busy(&bank.locks[1].mutex("/accounts/1")));
             bank.db.get()?.transaction(|rival| {
                 let lock = bank.locks[1].mutex("/accounts/1").timeout(None);
                 assert_eq!(wait(lock.try_until_commit(&mut **rival))?, None);
@@ -95,7 +121,7 @@ fn g06_a_hung_transaction_cannot_commit() -> Outcome {
         Ok(())
     }
 
-    on_each_store(|bank| {
+    with_bank(|bank| {
         let hang_until_paid = |key| drop(on_threads(1, |_| bank.pay(1, 1, key).unwrap()));
         hang_until_paid("first");
         let in_the_body = bank.db.get()?.transaction(|conn| {
@@ -126,7 +152,7 @@ fn g14_a_failed_statement_under_once_leaves_the_transaction_usable() -> Outcome 
         Ok(conn.batch_execute(sql)?)
     }
 
-    on_each_store(|bank| {
+    with_bank(|bank| {
         bank.db.get()?.transaction(|conn| {
             assert!(run(&bank.locks[0], conn, 1, "UPDATE accounts SET balance = 0; SELECT 1 / 0").is_err());
             run(&bank.locks[0], conn, 1, "UPDATE accounts SET balance = balance + 5")
@@ -138,7 +164,7 @@ fn g14_a_failed_statement_under_once_leaves_the_transaction_usable() -> Outcome 
 
 #[test]
 fn g05_a_panic_rolls_back_and_frees_the_lock() -> Outcome {
-    on_each_store(|bank| {
+    with_bank(|bank| {
         let body = |conn: &mut Pooled| set_balance(conn, 1, 0).map(|()| panic!("the body fails"));
         let call = || bank.db.get()?.transaction(|conn| locked(&bank.locks[0], conn, body));
         assert!(std::thread::scope(|scope| scope.spawn(call).join()).is_err());
@@ -149,27 +175,28 @@ fn g05_a_panic_rolls_back_and_frees_the_lock() -> Outcome {
 
 #[test]
 fn a_store_that_stops_responding_does_not_hold_up_the_commit() -> Outcome {
-    #[zk_lock(path = "/a", locks = locks, until_commit = conn, timeout = "1m", blocking)]
+    /// A writer always gets a queue entry, which it releases when it returns.
+    #[zk_lock(path = "/a", write, locks = locks, until_commit = conn, timeout = "1m", blocking)]
     fn cut_off(locks: &Locks, conn: &mut PgConnection, proxy: &Proxy) -> Outcome {
         proxy.black_hole(Direction::Both);
         // The server would end the transaction during the wait of a plain call.
         Ok(conn.batch_execute("SET LOCAL idle_in_transaction_session_timeout = 4900")?)
     }
 
-    let (chroot, (url, _)) = (wait(empty::chroot())?, wait(empty::postgres())?);
-    let proxy = wait(Proxy::start(chroot.url()))?;
-    let locks = wait(with_long_limits(&proxy.url(&chroot.url())))?;
+    let (url, _) = wait(empty::postgres())?;
+    let proxy = wait(Proxy::start(&url))?;
+    let locks = wait(with_long_limits(&proxy.url(&url)))?;
     PgConnection::establish(&url)?.transaction(|conn| cut_off(&locks, conn, &proxy))
 }
 
 #[test]
 fn conflicts_are_retryable() -> Outcome {
-    on_each_store(|bank| {
+    with_bank(|bank| {
         bank.pay(1, 1, "first")?;
         let outdated = bank.db.get()?.build_transaction().repeatable_read().run(|conn| {
             conn.batch_execute("SELECT 1")?;
             bank.pay(1, 1, "second")?;
-            reentrant(&bank.locks[0], conn)
+            set_balance(conn, 1, 0)
         });
         assert!(is_retryable(&*outdated.unwrap_err()));
 
@@ -204,16 +231,17 @@ impl DieselBank {
     }
 }
 
-/// Runs `case` with the locks in the bank's database, and then with the locks on ZooKeeper.
-fn on_each_store(case: fn(&DieselBank) -> Result<()>) -> Outcome {
-    let zookeeper = wait(World::zookeeper())?;
-    for store in [None, Some(zookeeper.url())] {
-        let (url, _) = wait(empty::postgres())?;
-        let db = create_accounts(&url)?;
-        let connect = || wait(with_long_limits(store.as_ref().unwrap_or(&url)).grace(zklock_fixtures::GRACE));
-        case(&DieselBank { db, locks: [connect()?, connect()?] })?;
-    }
-    Ok(())
+/// Runs `case` with the locks in the bank's database.
+fn with_bank(case: fn(&DieselBank) -> Result<()>) -> Outcome {
+    Ok(case(&open_bank(None)?)?)
+}
+
+/// Opens a bank whose locks are at `store`, or else in its database.
+fn open_bank(store: Option<&str>) -> Result<DieselBank> {
+    let (url, _) = wait(empty::postgres())?;
+    let db = create_accounts(&url)?;
+    let connect = || wait(with_long_limits(store.unwrap_or(&url)).grace(zklock_fixtures::GRACE));
+    Ok(DieselBank { db, locks: [connect()?, connect()?] })
 }
 
 fn create_accounts(url: &str) -> Result<Db> {
@@ -234,6 +262,10 @@ fn locked(locks: &Locks, conn: &mut Pooled, body: impl FnOnce(&mut Pooled) -> Re
 #[zk_lock(path = "/accounts/1", locks = locks, until_commit = conn, timeout = "1m", blocking(reentrant))]
 fn reentrant(locks: &Locks, conn: &mut PgConnection) -> Result<()> {
     Ok(())
+}
+
+fn read_balance(conn: &mut PgConnection, id: i64) -> Result<i64> {
+    Ok(accounts::table.find(id).select(accounts::balance).first(conn)?)
 }
 
 fn set_balance(conn: &mut PgConnection, id: i64, balance: i64) -> Result<()> {

@@ -5,7 +5,7 @@ use diesel::prelude::*;
 use zklock::{blocking::wait, zk_lock};
 use zklock_fixtures::Outcome;
 
-use super::{DieselBank, Pooled, kind, on_each_store, set_balance};
+use super::{DieselBank, Pooled, kind, set_balance, with_bank};
 use crate::on_threads;
 
 #[test]
@@ -18,7 +18,7 @@ fn g06_a_failed_rollback_does_not_hide_an_overrun() -> Outcome {
         Ok(())
     }
 
-    on_each_store(|bank| {
+    with_bank(|bank| {
         bank.pay(0, 1, "first")?;
         assert_eq!(kind(bank.db.get()?.transaction(|conn| hang_until_paid(bank, conn))), "overrun");
         assert_eq!(bank.pay(0, 1, "third")?, 97);
@@ -74,7 +74,7 @@ fn a_body_can_keep_its_connection() -> Outcome {
         }
     }
 
-    on_each_store(|bank| {
+    with_bank(|bank| {
         let calls = |conn: &mut Pooled| {
             assert_eq!(Some(1).read(conn)?, Some(&1));
             field(&mut hidden(conn)?)?;

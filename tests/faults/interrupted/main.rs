@@ -12,6 +12,7 @@ mod mariadb;
 mod mariadb_server;
 #[path = "cases/postgres.rs"]
 mod postgres;
+mod reconnecting;
 mod restart;
 mod shortcut;
 #[path = "cases/sqlite.rs"]
@@ -26,16 +27,7 @@ use zklock_testkit::MySql;
 #[tokio::test]
 #[ignore = "needs MySQL; run scripts/test --mysql"]
 async fn the_mariadb_tests_pass_on_mysql() -> zklock_fixtures::Outcome {
-    // MySQL cannot replace an ended transaction in the message that finds it, so a dropped recovery fails only the
-    // caller's next statement.
-    let skipped = [
-        "a_dropped_recovery",
-        "inner_deadlocks",
-        "error_1020",
-        "error_1205",
-        "dead_connections::",
-        "ignored_deadlock::",
-    ];
+    let skipped = ["inner_deadlocks", "error_1020", "error_1205", "dead_connections::", "ignored_deadlock::"];
     MySql::repeat("mariadb::", &skipped).await?;
     MySql::repeat("autocommit::", &[]).await?;
     MySql::repeat("shortcut::", &[]).await?;

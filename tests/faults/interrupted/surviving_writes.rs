@@ -11,6 +11,8 @@ use zklock::{
 use zklock_fixtures::{PATIENCE, patient, soon};
 use zklock_testkit::{MariaDb, Proxy, Request};
 
+use crate::reconnecting::Reconnecting;
+
 const SCHEMA: &str = "
     CREATE TABLE accounts (id int PRIMARY KEY, balance decimal(12, 2));
     INSERT INTO accounts VALUES (1, 10), (2, 10);
@@ -68,14 +70,24 @@ async fn meet_rival(
     Err(result.unwrap_err().into())
 }
 
+/// Runs `body` in a transaction that can keep inner locks.
+#[zk_lock(path = "/checkout", locks = shop.locks, transactional(isolation = "read committed"))]
+async fn check_out<T>(
+    shop: &Shop,
+    body: impl AsyncFnOnce(&mut MySqlConnection) -> Result<T>,
+    #[tx] tx: &mut MySqlConnection,
+) -> Result<T> {
+    body(tx).await
+}
+
 /// Reads only the first row of a query, so the deadlock at its second row answers zklock's next statement.
 #[zk_lock(
     path = "/orders/{id}",
     locks = shop.locks,
     once(name = "miss_deadlock", key = "{id}"),
-    until_commit = tx
+    transactional
 )]
-async fn miss_deadlock(shop: &Shop, id: u32, tx: &mut MySqlConnection) -> Result<()> {
+async fn miss_deadlock(shop: &Shop, id: u32, #[tx(join)] tx: &mut MySqlConnection) -> Result<()> {
     write_journal(shop, tx).await?;
     raw_sql(LOCK_FIRST).execute(&mut *tx).await?;
 
@@ -89,13 +101,8 @@ async fn miss_deadlock(shop: &Shop, id: u32, tx: &mut MySqlConnection) -> Result
     Ok(rival.rollback().await?)
 }
 
-#[zk_lock(
-    path = "/payments/{id}",
-    locks = shop.locks,
-    once(name = "claim", key = "{key}", skip(id)),
-    until_commit = tx
-)]
-async fn claim(shop: &Shop, id: u32, key: u32, tx: &mut MySqlConnection) -> Result<()> {
+#[zk_lock(path = "/payment", locks = shop.locks, once(name = "claim"), transactional)]
+async fn claim(shop: &Shop, #[tx(join)] _tx: &mut MySqlConnection) -> Result<()> {
     Ok(())
 }
 
@@ -109,7 +116,7 @@ async fn begin_rival(shop: &Shop) -> Result<Transaction<'static, MySql>> {
     Ok(rival)
 }
 
-/// Creates the tables that a call cannot create inside the application's transaction.
+/// Creates the tables that a call would otherwise create in the middle of a deadlock.
 async fn create_zklock_tables(shop: &Shop) -> Result<()> {
     let tables = format!("{}; {}", zklock::fence_table_sql::<MySql>(), zklock::once_table_sql::<MySql>());
     Ok(raw_sql(AssertSqlSafe(tables)).execute(&shop.direct).await.map(drop)?)
@@ -119,11 +126,17 @@ async fn create_zklock_tables(shop: &Shop) -> Result<()> {
 #[zk_lock(
     path = "/orders/{id}",
     locks = shop.locks,
-    once(name = "meet_outage", key = "{id}", skip(message)),
+    once(name = "meet_outage", key = "{id}", skip(pool, message)),
     retry = 3,
-    transactional(pool = reconnect(shop))
+    transactional(pool = **pool)
 )]
-async fn meet_outage(shop: &Shop, id: u32, message: Request, #[tx] tx: &mut MySqlConnection) -> Result<()> {
+async fn meet_outage(
+    shop: &Shop,
+    pool: &Reconnecting<'_, MySql>,
+    id: u32,
+    message: Request,
+    #[tx] tx: &mut MySqlConnection,
+) -> Result<()> {
     if write_journal(shop, tx).await? == 1 {
         drop(shop.proxy().drop_request(message, 1));
         shop.proxy().refuse();
@@ -135,11 +148,15 @@ async fn meet_outage(shop: &Shop, id: u32, message: Request, #[tx] tx: &mut MySq
 #[zk_lock(
     path = "/orders/3",
     locks = shop.locks,
-    once(name = "meet_outage_in_body"),
+    once(name = "meet_outage_in_body", skip(pool)),
     retry = 3,
-    transactional(pool = reconnect(shop))
+    transactional(pool = **pool)
 )]
-async fn meet_outage_in_body(shop: &Shop, #[tx] tx: &mut MySqlConnection) -> Result<()> {
+async fn meet_outage_in_body(
+    shop: &Shop,
+    pool: &Reconnecting<'_, MySql>,
+    #[tx] tx: &mut MySqlConnection,
+) -> Result<()> {
     if write_journal(shop, tx).await? == 1 {
         shop.proxy().refuse();
         shop.proxy().cut();
@@ -163,11 +180,6 @@ async fn meet_demotion(shop: &Shop, pool: &MySqlPool, #[tx] tx: &mut MySqlConnec
     let refused = raw_sql(UPDATE).execute(tx).await.unwrap_err();
     raw_sql("SET GLOBAL read_only = 0").execute(&shop.direct).await?;
     Err(refused.into())
-}
-
-fn reconnect(shop: &Shop) -> MySqlPool {
-    shop.proxy().heal().unwrap();
-    shop.pool.clone()
 }
 
 /// Returns the number of this run of a body, counted from 1.
@@ -240,9 +252,8 @@ async fn g12_a_deadlock_that_the_body_has_missed_is_retryable_unless_a_write_has
         let shop = open(&server, engine).await?;
         create_zklock_tables(&shop).await?;
 
-        let mut tx = shop.direct.begin().await?;
-        let error = soon("the call", Box::pin(miss_deadlock(&shop, 1, &mut tx))).await.unwrap_err();
-        tx.rollback().await?;
+        let body = async |tx: &mut MySqlConnection| Box::pin(miss_deadlock(&shop, 1, tx)).await;
+        let error = soon("the call", Box::pin(check_out(&shop, body))).await.unwrap_err();
 
         assert_eq!(runs_and_rows(&shop).await?, (1, u64::from(has_survived)), "{engine}: {error}");
         assert_eq!(zklock::may_have_committed(&*error), has_survived, "{engine}: {error}");
@@ -259,19 +270,23 @@ async fn g12_no_write_commits_after_a_deadlock_at_a_once_key() -> Result<()> {
         let shop = open(&server, engine).await?;
         create_zklock_tables(&shop).await?;
 
-        let mut tx = shop.direct.begin().await?;
-        write_journal(&shop, &mut tx).await?;
-        raw_sql(statement).execute(&mut *tx).await?;
-        raw_sql(LOCK_FIRST).execute(&mut *tx).await?;
-        let mut rival = begin_rival(&shop).await?;
-        Box::pin(claim(&shop, 1, 7, &mut rival)).await?;
+        let body = async |tx: &mut MySqlConnection| {
+            write_journal(&shop, tx).await?;
+            raw_sql(statement).execute(&mut *tx).await?;
+            raw_sql(LOCK_FIRST).execute(&mut *tx).await?;
 
-        let (lost, won) = tokio::join!(
-            soon("the call", Box::pin(claim(&shop, 2, 7, &mut tx))),
-            raw_sql(LOCK_FIRST).execute(&mut *rival),
-        );
-        won?;
-        rival.rollback().await?;
+            // At REPEATABLE READ, this also locks the gap into which the call inserts its key.
+            let mut rival = begin_rival(&shop).await?;
+            raw_sql("SELECT * FROM zklock_once FOR UPDATE").execute(&mut *rival).await?;
+            let (lost, won) =
+                tokio::join!(Box::pin(claim(&shop, &mut *tx)), raw_sql(LOCK_FIRST).execute(&mut *rival));
+            won?;
+            rival.rollback().await?;
+
+            drop(raw_sql("INSERT INTO imports VALUES (2)").execute(tx).await);
+            lost
+        };
+        let lost = soon("the call", Box::pin(check_out(&shop, body))).await;
 
         let error: zklock::Error = lost.unwrap_err().downcast()?;
         assert!(matches!(error, zklock::Error::TransactionEnded { .. }), "{engine}: {error}");
@@ -279,9 +294,7 @@ async fn g12_no_write_commits_after_a_deadlock_at_a_once_key() -> Result<()> {
         let advice = (error.may_have_committed(), error.is_retryable());
         assert_eq!(advice, (has_survived, !has_survived), "{engine}, {statement}: {error}");
 
-        let refused = raw_sql("INSERT INTO imports VALUES (2)").execute(&mut *tx).await.unwrap_err();
-        assert!(refused.to_string().contains("READ ONLY"), "{engine}: {refused}");
-        tx.rollback().await?;
+        assert_eq!(shop.count("imports").await?, 0, "{engine}");
         drop_journal(&shop).await?;
     }
     Ok(())
@@ -309,7 +322,7 @@ async fn g12_a_busy_inner_lock_invites_no_repeat_of_a_surviving_write() -> Resul
             assert_eq!(sent.is_err(), statement == DISCONNECT, "{sent:?}");
             anyhow::Ok(locks.mutex("/stock").wait(std::time::Duration::ZERO).acquire().await?)
         };
-        let error = Box::pin(locks.mutex("/orders/1").transaction(body)).await.unwrap_err();
+        let error = Box::pin(check_out(&shop, body)).await.unwrap_err();
 
         let has_survived = engine == "MyISAM";
         assert_eq!(runs_and_rows(&shop).await?, (1, u64::from(has_survived)), "{engine}: {error}");
@@ -326,15 +339,16 @@ async fn g14_an_outage_is_retried_unless_a_write_may_have_survived() -> Result<(
     let server = MariaDb::start().await?;
     for (engine, runs) in ENGINES {
         let shop = open(&server, engine).await?;
+        let pool = Reconnecting { pool: &shop.pool, proxy: shop.proxy() };
         for (id, message) in [(1, Request::Any), (2, Request::Commit)] {
-            let result = soon("the call", Box::pin(meet_outage(&shop, id, message))).await;
+            let result = soon("the call", Box::pin(meet_outage(&shop, &pool, id, message))).await;
             assert_eq!(runs_and_rows(&shop).await?, (runs, 1), "{engine}, {id}: {result:?}");
             let advice =
                 result.map_err(|error| (zklock::may_have_committed(&*error), zklock::is_retryable(&*error)));
             assert_eq!(advice, if runs == 2 { Ok(()) } else { Err((true, false)) });
         }
 
-        let result = soon("the call", Box::pin(meet_outage_in_body(&shop))).await;
+        let result = soon("the call", Box::pin(meet_outage_in_body(&shop, &pool))).await;
         assert_eq!(
             (runs_and_rows(&shop).await?, result.is_ok()),
             ((runs, 1), runs == 2),

@@ -1,6 +1,9 @@
 //! A long list is fenced in bulk, instead of with a request for each path.
 
-use zklock::sqlx::{self, Pool, pool::PoolOptions};
+use zklock::{
+    Locks,
+    sqlx::{self, Pool, pool::PoolOptions},
+};
 use zklock_fixtures::{Outcome, Problem};
 use zklock_testkit::Proxy;
 
@@ -36,12 +39,20 @@ async fn the_longest_list_is_fenced_in_a_few_round_trips() -> Outcome {
 
     shop.run("DELETE FROM zklock_fence WHERE path LIKE '/accounts/%'").await?;
     let requests = proxy.count("zklock_fence");
-    let mut outer = pool.begin().await?;
-    call(1000, "joined").run(&mut outer, body).await?;
-    outer.commit().await?;
+    Box::pin(join_with_longest_list(&shop.locks, &pool)).await?;
     let (seen, joined) = (requests.seen(), timeouts(&pool).await? - own);
     assert!(seen < 40 + joined * REQUESTS_PER_TIMEOUT, "{seen} requests, {joined} timeouts in a joined call");
     Ok(())
+}
+
+#[zklock::transactional(isolation = "read committed", locks = locks, pool = pool)]
+async fn join_with_longest_list(
+    locks: &Locks,
+    pool: &Pool<Database>,
+    #[tx] tx: &mut Connection,
+) -> Result<(), Problem> {
+    let call = locks.all(paths(1000)).once("settle through the proxy", "joined");
+    call.run(tx, async |_: &mut Connection| Ok(())).await
 }
 
 async fn timeouts(pool: &Pool<Database>) -> Outcome<u64> {

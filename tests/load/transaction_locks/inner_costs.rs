@@ -1,43 +1,59 @@
 //! Limits the round trips that an uncontended call adds to the transaction of its caller.
 
-use std::sync::PoisonError;
+use std::{any::Any, sync::PoisonError};
 
-use sqlx::{Connection as _, pool::PoolOptions};
+use sqlx::{Connection as _, PgConnection, pool::PoolOptions};
 use zklock::{Locks, zk_lock};
 use zklock_fixtures::{Outcome, Problem, patient};
 
 use super::{Database, costs::tap, create, payer::Connection};
 
-/// The order of the numbers in [`ON_POSTGRES`] and [`ON_MARIADB`].
-const FORMS: [Form; 5] =
-    [Form::Nested, Form::NestedOnNewPath, Form::Joined, Form::UntilCommit, Form::UntilCommitOnce];
-const ON_POSTGRES: [usize; 5] = [6, 7, 8, 1, 7];
-/// A new path takes five of its round trips on a second connection. The last is a ping that the call does not await.
-const ON_MARIADB: [usize; 5] = [4, 10, 4, 4, 9];
+const ON_POSTGRES: &[(Owner, Form, usize)] = &[
+    (Owner::Zklock, Form::Joined, 6),
+    (Owner::Zklock, Form::JoinedOnNewPath, 7),
+    (Owner::Application, Form::Joined, 8),
+    (Owner::Application, Form::UntilCommit, 1),
+    (Owner::Application, Form::UntilCommitOnce, 7),
+];
 
-#[derive(Clone, Copy)]
+/// A new path takes five of its round trips on a second connection. The last is a ping that the call does not await.
+const ON_MARIADB: &[(Owner, Form, usize)] = &[
+    (Owner::Zklock, Form::Joined, 4),
+    (Owner::Zklock, Form::JoinedOnNewPath, 10),
+    (Owner::Zklock, Form::UntilCommit, 4),
+];
+
+/// The party that begins the transaction.
+#[derive(Clone, Copy, Debug)]
+enum Owner {
+    Zklock,
+    Application,
+}
+
+#[derive(Clone, Copy, Debug)]
 enum Form {
-    /// A joined call in a transaction of zklock.
-    Nested,
-    NestedOnNewPath,
-    /// A joined call in a transaction of the application.
     Joined,
+    JoinedOnNewPath,
     UntilCommit,
     UntilCommitOnce,
 }
 
-#[zk_lock(path = "/accounts/{account}", locks = locks, transactional(pool = outer))]
-async fn joined(
+#[zk_lock(path = "/orders", locks = locks, transactional(isolation = "read committed"))]
+async fn order(
     locks: &Locks,
-    account: u32,
-    outer: &mut Connection,
-    #[tx] _tx: &mut Connection,
-) -> Result<(), Problem> {
+    body: impl AsyncFnOnce(&mut Connection) -> Outcome<usize>,
+    #[tx] tx: &mut Connection,
+) -> Outcome<usize> {
+    body(tx).await
+}
+
+#[zk_lock(path = "/accounts/{account}", locks = locks, transactional)]
+async fn joined(locks: &Locks, account: u32, #[tx(join)] _tx: &mut Connection) -> Result<(), Problem> {
     Ok(())
 }
 
 #[zk_lock(path = "/accounts/0", once(name = "pay_once", key = "{key}"), locks = locks, until_commit = tx)]
-async fn pay_once(locks: &Locks, key: u32, tx: &mut Connection) -> Result<u32, Problem> {
+async fn pay_once(locks: &Locks, key: u32, tx: &mut PgConnection) -> Result<u32, Problem> {
     Ok(key)
 }
 
@@ -56,10 +72,13 @@ async fn a_call_in_an_open_transaction_needs_few_round_trips() -> Outcome {
     let count = async |form, number, tx: &mut Connection| {
         let before = round_trips();
         match form {
-            Form::Nested | Form::Joined => joined(&locks, 0, tx).await?,
-            Form::NestedOnNewPath => joined(&locks, number, tx).await?,
+            Form::Joined => joined(&locks, 0, &mut *tx).await?,
+            Form::JoinedOnNewPath => joined(&locks, number, &mut *tx).await?,
             Form::UntilCommit => drop(locks.mutex("/accounts/0").until_commit(tx).await?),
-            Form::UntilCommitOnce => drop(pay_once(&locks, number, tx).await?),
+            Form::UntilCommitOnce => {
+                let on_postgres = (tx as &mut dyn Any).downcast_mut().ok_or("this form needs PostgreSQL")?;
+                pay_once(&locks, number, on_postgres).await?;
+            }
         }
         // A call can leave a statement in sqlx's queue, for which the caller's next statement would wait.
         tx.flush().await?;
@@ -67,22 +86,27 @@ async fn a_call_in_an_open_transaction_needs_few_round_trips() -> Outcome {
     };
 
     // The first calls also create tables and rows, so the cheapest call of each form counts.
-    let mut costs = [usize::MAX; 5];
+    let limits = if is_mariadb { ON_MARIADB } else { ON_POSTGRES };
+    let mut costs = vec![usize::MAX; limits.len()];
     for number in 1..10 {
-        for (form, cheapest) in FORMS.into_iter().zip(&mut costs) {
-            let cost = if matches!(form, Form::Nested | Form::NestedOnNewPath) {
-                let body = async |tx: &mut Connection| count(form, number, tx).await;
-                locks.mutex("/orders").transaction(body).await?
-            } else {
-                let mut tx = pool.begin().await?;
-                let cost = count(form, number, &mut tx).await?;
-                tx.commit().await?;
-                cost
+        for (&(owner, form, _), cheapest) in limits.iter().zip(&mut costs) {
+            let cost = match owner {
+                Owner::Zklock => Box::pin(order(&locks, async |tx| count(form, number, tx).await)).await?,
+                Owner::Application => {
+                    let mut tx = pool.begin().await?;
+                    let cost = count(form, number, &mut tx).await?;
+                    tx.commit().await?;
+                    cost
+                }
             };
             *cheapest = cost.min(*cheapest);
         }
     }
-    let limits = if is_mariadb { ON_MARIADB } else { ON_POSTGRES };
-    assert!(costs.iter().zip(&limits).all(|(cost, limit)| cost <= limit), "{costs:?} exceeds {limits:?}");
+
+    println!("the costs are {costs:?}");
+    assert!(
+        costs.iter().zip(limits).all(|(cost, (.., limit))| cost <= limit),
+        "{costs:?} exceeds {limits:?}"
+    );
     Ok(())
 }

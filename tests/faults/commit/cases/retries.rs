@@ -1,9 +1,9 @@
 //! The option `retry` after a COMMIT without a reply. zklock cannot look up the outcome of an `unfenced`
 //! call, so such a call gives an unknown outcome although its database stays reachable.
 
-use std::{cell::Cell, time::Duration};
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 use zklock::{
     Error,
     sqlx::{self, Pool, Transaction},
@@ -183,85 +183,5 @@ async fn a_connection_that_breaks_just_before_the_body_is_retried() -> Result<()
     let fault = remote.proxy.drop_request("_sqlx_savepoint_1", 1);
     in_savepoint(&remote).await?;
     assert_eq!((fault.has_fired(), runs_and_charges(&remote.shop).await?), (true, (1, 1)));
-    Ok(())
-}
-
-impl Remote {
-    /// Fails once a body has run.
-    fn look_up_pool(&self) -> Result<Pool<Database>> {
-        (self.key == 0).then(|| self.pool.clone()).context("the directory is down")
-    }
-
-    #[zk_lock(
-        path = "/orders/3",
-        locks = self.shop.locks,
-        once(name = "with_block", skip(fault)),
-        retry = 3,
-        transactional(unfenced, pool = {
-            drop(format!("{:?}", { self.look_up_pool() }?));
-            self.pool.clone()
-        })
-    )]
-    async fn with_block(&mut self, fault: Fault, #[tx] tx: &mut Connection) -> Result<u32> {
-        self.body(&[fault], tx).await
-    }
-
-    /// `fault` is not `Sync`, which must not keep the future from being `Send`. `convert` can be used only once.
-    #[zk_lock(
-        path = "/orders/1",
-        locks = self.shop.locks,
-        once(name = "with_question_mark", skip(fault, convert)),
-        retry = 3,
-        on_error = convert,
-        transactional(pool = self.look_up_pool()?, unfenced)
-    )]
-    async fn with_question_mark(
-        &mut self,
-        fault: Cell<Fault>,
-        convert: impl FnOnce(Error) -> Result<u32>,
-        #[tx] tx: &mut Connection,
-    ) -> Result<u32> {
-        self.body(&[fault.into_inner()], tx).await
-    }
-}
-
-#[async_trait::async_trait]
-trait Tenant {
-    async fn with_macro(&mut self, fault: Fault) -> Result<u32>;
-}
-
-#[async_trait::async_trait]
-impl Tenant for Remote {
-    #[zk_lock(
-        path = "/orders/2",
-        locks = self.shop.locks,
-        once(name = "with_macro", skip(fault)),
-        retry = 3,
-        transactional(pool = match self.look_up_pool() { Ok(pool) => pool, Err(error) => bail!(error) }, unfenced)
-    )]
-    async fn with_macro(&mut self, fault: Fault, #[tx] tx: &mut Connection) -> Result<u32> {
-        self.body(&[fault], tx).await
-    }
-}
-
-#[tokio::test]
-async fn g12_a_failed_lookup_of_the_pool_does_not_hide_an_unknown_outcome() -> Result<()> {
-    for exit in ["?", "bail", "format"] {
-        let mut remote = Remote::open(Store::Database).await?;
-        let pay = async |remote: &mut Remote| {
-            let fault = Fault::LostReply;
-            let call = match exit {
-                "bail" => remote.with_macro(fault),
-                "?" => Box::pin(remote.with_question_mark(fault.into(), |error| Err(error.into()))),
-                _ => Box::pin(remote.with_block(fault)),
-            };
-            call.await
-        };
-        let unknown = pay(&mut remote).await.unwrap_err();
-        assert!(zklock::may_have_committed(&*unknown), "{unknown}");
-        assert_eq!(pay(&mut remote).await.unwrap_err().to_string(), "the directory is down");
-        remote.key = 0;
-        assert_eq!((pay(&mut remote).await?, runs_and_charges(&remote.shop).await?), (1, (1, 1)));
-    }
     Ok(())
 }

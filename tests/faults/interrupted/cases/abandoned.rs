@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::{FutureExt as _, TryStreamExt as _, future::try_join_all};
 use tokio::{sync::Notify, task::coop::unconstrained};
-use zklock::{Error, Locks, sqlx, zk_lock};
+use zklock::{Error, sqlx, zk_lock};
 use zklock_fixtures::{
     Outcome, Problem,
     shop::{LONG, Then, number, run, write_and},
@@ -210,35 +210,38 @@ async fn a_call_is_retried_although_its_unread_rows_arrive_late() -> Outcome {
     Ok(())
 }
 
+/// The joined call stops waiting inside a row, after which the outer call may be unable to read its own replies.
 #[tokio::test]
-async fn a_joined_call_leaves_a_usable_transaction_although_its_unread_rows_arrive_late() -> Outcome {
-    #[zk_lock(path = "/account", timeout = LONG, locks = shop.locks, transactional(pool = outer))]
-    async fn pay(shop: &Shop, outer: &mut Connection, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+async fn g12_a_commit_is_true_after_a_joined_call_whose_unread_rows_arrive_late() -> Outcome {
+    #[zk_lock(path = "/account", timeout = shop.timeout, locks = shop.locks, transactional(pool = shop.pool))]
+    async fn check_out(shop: &Shop, #[tx] tx: &mut Connection) -> Outcome {
+        write_and(tx, 3, Then::Return).await?;
+        let result = Box::pin(pay(shop, tx)).await;
+        assert!(result.is_err());
+        Ok(shop.proxy().heal()?)
+    }
+
+    #[zk_lock(path = "/account", locks = shop.locks, transactional)]
+    async fn pay(shop: &Shop, #[tx(join)] tx: &mut Connection) -> Result<(), Problem> {
         write_and(tx, 1, Then::Return).await?;
         decline_at_first_row(shop, tx).await
     }
 
-    let mut shop = open().await?;
-    shop.locks = Locks::builder("memory:").pool(shop.pool.clone()).await?;
-    let mut outer = shop.pool.begin().await?;
-    write_and(&mut *outer, 2, Then::Return).await?;
+    let shop = open_with_timeout(Duration::from_secs(5)).await?;
+    let result = soon("the call", Box::pin(check_out(&shop))).await;
+    shop.proxy().heal()?;
 
-    let check_for_hang = shop.proxy().hold_reply("COMMAND IN ('Sleep'", 1);
-    let (result, healed) = tokio::join!(pay(&shop, &mut outer), heal_after(&shop, check_for_hang));
-    healed?;
-    assert!(matches!(result, Err(Problem::Own(_))), "{result:?}");
-
-    soon("the commit", outer.commit()).await?;
-    assert!(shop.is_written(2).await? && !shop.is_written(1).await?);
-    Ok(())
+    assert_eq!(result.is_ok(), shop.is_written(3).await?, "{result:?}");
+    check_recovery(&Shop { timeout: LONG, ..shop }).await
 }
 
 #[tokio::test]
-async fn the_manuals_pool_frees_the_path_of_a_dropped_transaction() -> Outcome {
-    #[zk_lock(path = "/account", timeout = LONG, locks = shop.locks, until_commit = tx)]
-    async fn pay(shop: &Shop, place: Place, tx: &mut Connection) -> Result<(), Problem> {
-        write_and(tx, 1, Then::Return).await?;
-        abandon(shop, tx, place).await?;
+async fn the_manuals_pool_recovers_from_a_dropped_transaction() -> Outcome {
+    #[zk_lock(path = "/account", timeout = LONG, locks = shop.locks)]
+    async fn pay(shop: &Shop, place: Place) -> Result<(), Problem> {
+        let mut tx = shop.pool.begin().await?;
+        write_and(&mut *tx, 1, Then::Return).await?;
+        abandon(shop, &mut tx, place).await?;
         Err(Problem::Own("declined"))
     }
 
@@ -247,10 +250,8 @@ async fn the_manuals_pool_frees_the_path_of_a_dropped_transaction() -> Outcome {
         let options = (*shop.pool.connect_options()).clone();
         shop.pool = checked_pool::pool_options().max_connections(1).connect_lazy_with(options);
 
-        let mut tx = shop.pool.begin().await?;
-        let result = pay(&shop, place, &mut tx).await;
+        let result = pay(&shop, place).await;
         assert!(matches!(result, Err(Problem::Own(_))), "{place:?}: {result:?}");
-        drop(tx);
         check_recovery(&shop).await?;
 
         // The hook must keep a healthy connection.

@@ -1,67 +1,59 @@
-//! Tests an `until_commit` call whose claim of a `once` key waits for another transaction beyond its `timeout`.
+//! Tests a joined call whose claim of a `once` key waits for another transaction beyond its `timeout`.
 
 use std::time::Duration;
 
-use zklock::{Error, zk_lock};
+use zklock::zk_lock;
 use zklock_fixtures::{
-    Outcome, Problem,
-    shop::{LONG, Then, number, write_and},
+    Outcome, Problem, pause,
+    shop::{LONG, Then, insert, write_and},
     soon,
 };
 
-use super::{Connection, Shop, account::open_with_timeout};
+use super::{Connection, Shop, account::open, outer::in_transaction};
 
 const SHORT: Duration = Duration::from_secs(3);
 
 /// Calls with different paths share the key, so they meet at its record.
 #[zk_lock(
     path = "/accounts/{id}",
-    once(name = "pay", key = "{key}", skip(id, timeout)),
+    once(name = "pay", key = "{key}", skip(id, timeout, then)),
     timeout = timeout,
     locks = shop.locks,
-    until_commit = tx
+    transactional
 )]
-async fn pay(shop: &Shop, key: &str, id: i64, timeout: Duration, tx: &mut Connection) -> Result<(), Problem> {
-    write_and(tx, id, Then::Return).await
+async fn pay(
+    shop: &Shop,
+    key: &str,
+    id: i64,
+    timeout: Duration,
+    then: Then,
+    #[tx(join)] tx: &mut Connection,
+) -> Result<(), Problem> {
+    write_and(tx, id, then).await
 }
 
 #[tokio::test]
 async fn g14_a_claim_that_outlasts_its_timeout_leaves_no_record() -> Outcome {
-    let shop = open_with_timeout(SHORT).await?;
-    let mut blocker = shop.direct.begin().await?;
-    pay(&shop, "a", 1, LONG, &mut blocker).await?;
-
-    let mut outer = shop.pool.begin().await?;
-    write_and(&mut *outer, 10, Then::Return).await?;
-    let result = soon("the blocked call", pay(&shop, "a", 2, SHORT, &mut outer)).await;
-    let Err(Problem::Lock(error)) = result else { panic!("{result:?}") };
-    blocker.rollback().await?;
-    outer.commit().await?;
-
-    let unfinished = "SELECT count(*) FROM zklock_once WHERE answer IS NULL";
-    let records = number(&mut *shop.direct.acquire().await?, unfinished).await?;
-    assert!(records == 0 || error.may_have_committed(), "a record has remained after: {error}");
-
-    // Only MariaDB can limit the wait of an INSERT.
-    if number(&mut *shop.direct.acquire().await?, "SELECT 0 /*M! + 1 */").await? == 1 {
-        assert!(matches!(error, Error::Database { .. }) && records == 0, "{error}");
-        assert!(shop.is_written(10).await?);
+    let shop = open().await?;
+    let (at, mut paused) = pause();
+    let mut blocker = Box::pin(pay(&shop, "a", 1, LONG, Then::Pause(at), &shop.direct));
+    tokio::select! {
+        result = &mut blocker => panic!("{result:?}"),
+        reached = paused.reached() => reached?,
     }
-    Ok(())
-}
 
-#[tokio::test]
-async fn g12_a_claim_that_was_not_undone_is_reported() -> Outcome {
-    let shop = open_with_timeout(SHORT).await?;
-    let mut outer = shop.pool.begin().await?;
-    let rollback = shop.proxy().hold_request("ROLLBACK TO SAVEPOINT zklock_until_commit", 1);
-    shop.proxy().replace_request("INSERT INTO zklock_once", 1, "SELECT SLEEP(4)");
+    let body = async |tx: &mut Connection| {
+        insert(tx, 10).await?;
+        let result = soon("the blocked call", Box::pin(pay(&shop, "a", 2, SHORT, Then::Return, tx))).await;
+        assert!(matches!(result, Err(Problem::Lock(_))), "{result:?}");
 
-    let result = soon("the call", pay(&shop, "a", 1, SHORT, &mut outer)).await;
-    assert!(rollback.has_fired(), "{result:?}");
-    assert!(
-        matches!(result, Err(Problem::Lock(Error::NotCommitted { rolled_back: false, .. }))),
-        "{result:?}"
-    );
+        // The blocker rolls back, which lets an INSERT that is still waiting succeed.
+        drop(blocker);
+        Ok(())
+    };
+    Box::pin(in_transaction(&shop, body)).await?;
+
+    assert!(shop.is_written(10).await? && !shop.is_written(2).await?);
+    assert_eq!(shop.number("SELECT count(*) FROM zklock_once").await?, 0);
     Ok(())
 }

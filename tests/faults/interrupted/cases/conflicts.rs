@@ -18,7 +18,9 @@ use zklock_testkit::{MariaDb, Proxy, Request, Rule};
 use super::{
     Connection,
     inner::{Inner, Order, copies, create_tables, insert},
+    outer::lock_fence_row,
 };
+use crate::mariadb_server::pool_of;
 
 const TABLES: &str = "CREATE TABLE accounts (id int PRIMARY KEY, cents int); \
                       INSERT INTO accounts VALUES (1, 0), (2, 0); CREATE TABLE imports (id int)";
@@ -29,7 +31,7 @@ const WRITE_SECOND: &str = "UPDATE accounts SET cents = cents + 1 WHERE id = 2";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Conflict {
     Deadlock,
-    /// Error 1020, with `innodb_snapshot_isolation`.
+    /// Error 1020, with `innodb_snapshot_isolation`. It needs REPEATABLE READ.
     RowChanged,
     /// Error 1205, with `innodb_rollback_on_timeout`.
     Timeout,
@@ -38,9 +40,9 @@ enum Conflict {
 /// The transaction in which a transfer runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outer {
-    /// The application begins the transaction, and goes on after an error of the inner call.
-    Application,
-    /// zklock begins the transaction, and the body goes on after an error of the inner call.
+    /// The transaction has no lock of its own, and the body goes on after an error of the inner call.
+    WithoutLock,
+    /// The body of a locked call does the same.
     Careless,
     /// The call has `once`, and its body ignores the errors of both the inner call and the credit.
     CarelessOnce,
@@ -55,8 +57,6 @@ enum Situation {
     Declined,
     /// The key of `once` has a stored result.
     Repeat,
-    /// Another holder of the inner lock has committed since the transaction's snapshot.
-    OldSnapshot,
     /// An open transaction has the fence row of the inner lock.
     OpenWriter,
 }
@@ -66,7 +66,7 @@ enum Situation {
 enum Fault {
     Interruption,
     Cut,
-    /// The application drops the call while the reply is on its way.
+    /// The outer body drops the call while the reply is on its way.
     Drop,
 }
 
@@ -85,6 +85,8 @@ struct Transfer {
 struct ConflictingBank {
     conflict: Conflict,
     locks: Locks,
+    /// The name of an inner lock that each locked outer call takes before its transaction begins.
+    listed: &'static str,
     /// The pool behind the proxy.
     pool: MySqlPool,
     direct: MySqlPool,
@@ -106,9 +108,16 @@ impl ConflictingBank {
         let direct = create_tables(url).await?;
         sqlx::raw_sql(TABLES).execute(&direct).await?;
         let proxy = Proxy::start(url).await?;
-        let pool = MySqlPool::connect(&proxy.url(url)).await?;
-        let locks = with_long_limits("memory:").pool(direct.clone()).await?;
-        Ok(Self { conflict, locks, pool, direct, proxy, prepared: Mutex::default() })
+
+        // Above READ COMMITTED, an inner call may only re-enter a lock that is older than the transaction.
+        let (level, listed) = match conflict {
+            Conflict::RowChanged => ("REPEATABLE READ", "free"),
+            Conflict::Deadlock | Conflict::Timeout => ("READ COMMITTED", "unused"),
+        };
+        let pool =
+            pool_of(10, &proxy.url(url), &format!("SET SESSION TRANSACTION ISOLATION LEVEL {level}")).await?;
+        let locks = with_long_limits("memory:").pool(pool.clone()).await?;
+        Ok(Self { conflict, locks, listed, pool, direct, proxy, prepared: Mutex::default() })
     }
 
     fn prepared(&self) -> MutexGuard<'_, Option<Prepared>> {
@@ -117,8 +126,11 @@ impl ConflictingBank {
 
     /// Runs `transfer`, and also returns whether its inner call has sent enough requests to meet each fault.
     async fn transfer(&self, transfer: Transfer) -> Result<(Result<()>, bool)> {
+        // The inner call does not wait, so the previous transfer must have released its lock.
+        self.locks.mutex("/inner/free").acquire().await?.release().await?;
+
         let result = match transfer.outer {
-            Outer::Application => Box::pin(self.in_application(transfer)).await,
+            Outer::WithoutLock => Box::pin(self.without_lock(transfer)).await,
             Outer::Careless => Box::pin(self.careless(transfer)).await,
             Outer::CarelessOnce => Box::pin(self.careless_once(transfer)).await,
             Outer::WithRetry => Box::pin(self.with_retry(transfer)).await,
@@ -131,23 +143,27 @@ impl ConflictingBank {
         Ok((result, request.has_fired()))
     }
 
-    async fn in_application(&self, transfer: Transfer) -> Result<()> {
-        let mut tx = self.pool.begin().await?;
-        self.body(transfer, &mut tx).await?;
-        Ok(tx.commit().await?)
+    #[zklock::transactional(locks = self.locks)]
+    async fn without_lock(&self, transfer: Transfer, #[tx] tx: &mut Connection) -> Result<()> {
+        self.body(transfer, tx).await
     }
 
-    #[zk_lock(path = "/transfer", locks = self.locks, transactional(pool = self.pool))]
+    #[zk_lock(path = ["/transfer", "/inner/{self.listed}"], locks = self.locks, transactional)]
     async fn careless(&self, transfer: Transfer, #[tx] tx: &mut Connection) -> Result<()> {
         self.body(transfer, tx).await
     }
 
-    #[zk_lock(path = "/transfer", locks = self.locks, transactional(pool = self.pool), once(name = "careless_once", key = "{transfer.id}", skip(transfer)))]
+    #[zk_lock(
+        path = "/transfer",
+        locks = self.locks,
+        once(name = "careless_once", key = "{transfer.id}", skip(transfer)),
+        transactional
+    )]
     async fn careless_once(&self, transfer: Transfer, #[tx] tx: &mut Connection) -> Result<()> {
         self.body(transfer, tx).await
     }
 
-    #[zk_lock(path = "/transfer", retry = 1, locks = self.locks, transactional(pool = self.pool))]
+    #[zk_lock(path = ["/transfer", "/inner/{self.listed}"], retry = 1, locks = self.locks, transactional)]
     async fn with_retry(&self, transfer: Transfer, #[tx] tx: &mut Connection) -> Result<()> {
         self.body(transfer, tx).await
     }
@@ -155,7 +171,7 @@ impl ConflictingBank {
     async fn body(&self, transfer: Transfer, tx: &mut Connection) -> Result<()> {
         let Transfer { id, outer, inner, situation, nth, fault } = transfer;
         // zklock does not see a conflict in the body of the other forms, just as in the caller's own statements.
-        let has_savepoint = matches!(inner, Inner::Joined | Inner::JoinedOnce | Inner::UntilCommitOnce);
+        let has_savepoint = matches!(inner, Inner::Joined | Inner::JoinedOnce);
         let order = Order {
             statement: has_savepoint.then_some(BODY),
             is_declined: situation == Situation::Declined,
@@ -165,9 +181,6 @@ impl ConflictingBank {
         insert(tx, id).await?;
         let mut held_reply = None;
         if self.prepared().is_none() {
-            if situation == Situation::OldSnapshot {
-                outdate_snapshot(&self.locks, &self.direct, tx).await?;
-            }
             let mut prepared = self.prepare_conflict(nth, tx).await?;
             match fault {
                 Some((Fault::Interruption, nth)) => {
@@ -198,10 +211,9 @@ impl ConflictingBank {
         }
 
         let mut credit = insert(tx, -id).await;
-        // The first attempt may only have received an error that the dropped call has left unread. That is all the
-        // protection if the call was waiting for sqlx's rollback of a nested `Transaction`.
+        // The first attempt may only have received an error that the dropped call has left unread.
         for _ in 0..3 {
-            if held_reply.is_some() && inner != Inner::JoinedOnce && credit.is_err() {
+            if held_reply.is_some() && credit.is_err() {
                 credit = insert(tx, -id).await;
             }
         }
@@ -243,20 +255,6 @@ impl ConflictingBank {
     }
 }
 
-/// Takes the snapshot of `tx`, and then commits another holder of the inner lock on the pool `direct`.
-pub(super) async fn outdate_snapshot(locks: &Locks, direct: &MySqlPool, tx: &mut Connection) -> Result<()> {
-    sqlx::raw_sql("SELECT * FROM entries LIMIT 1").execute(tx).await?;
-
-    // A call in this task would count as an inner call of the transaction.
-    let locks = locks.clone();
-    let mut other = direct.begin().await?;
-    let holder = async move {
-        locks.mutex("/inner/free").until_commit(&mut other).await?;
-        anyhow::Ok(other.commit().await?)
-    };
-    tokio::spawn(holder).await?
-}
-
 /// Returns whether `result` is right for a transfer that has committed these numbers of entries.
 fn is_true(transfer: Transfer, result: &Result<()>, debits: usize, credits: usize) -> bool {
     if result.is_ok() {
@@ -268,27 +266,24 @@ fn is_true(transfer: Transfer, result: &Result<()>, debits: usize, credits: usiz
 
 /// Returns each form of inner call, with the situations in which that form sends other requests.
 fn inner_calls() -> impl Iterator<Item = (Inner, Situation)> {
-    use Situation::{Declined, OldSnapshot, Repeat, Success};
+    use Situation::{Declined, Repeat, Success};
 
-    let others = [
-        (Inner::Joined, Declined),
-        (Inner::Joined, OldSnapshot),
-        (Inner::JoinedOnce, Declined),
-        (Inner::JoinedOnce, Repeat),
-        (Inner::UntilCommit, OldSnapshot),
-        (Inner::UntilCommitOnce, Declined),
-        (Inner::UntilCommitOnce, Repeat),
-        (Inner::Unfenced, OldSnapshot),
-    ];
-    Inner::ALL.into_iter().map(|inner| (inner, Success)).chain(others)
+    // On MariaDB, `UntilCommitOnce` is the same call as `UntilCommit`.
+    let forms = Inner::ALL.into_iter().filter(|&inner| inner != Inner::UntilCommitOnce);
+    let others = [(Inner::Joined, Declined), (Inner::JoinedOnce, Declined), (Inner::JoinedOnce, Repeat)];
+    forms.map(|inner| (inner, Success)).chain(others)
 }
 
 async fn check(url: &str, conflict: Conflict) -> Result<()> {
     let bank = ConflictingBank::open(url, conflict).await?;
     let mut id = 0;
-    let mut conflicts = 0;
     let mut wrong = Vec::new();
-    for outer in [Outer::Application, Outer::Careless, Outer::WithRetry] {
+    for outer in [Outer::WithoutLock, Outer::Careless, Outer::WithRetry] {
+        if (outer, conflict) == (Outer::WithoutLock, Conflict::RowChanged) {
+            continue;
+        }
+
+        let mut conflicts = 0;
         for (inner, situation) in inner_calls() {
             if situation == Situation::Repeat {
                 store_result(&bank, inner).await?;
@@ -310,19 +305,18 @@ async fn check(url: &str, conflict: Conflict) -> Result<()> {
                 conflicts += 1;
             }
         }
+        assert!(conflicts > 30, "only {conflicts} requests were replaced in {outer:?}");
     }
 
-    assert!(conflicts > 100, "only {conflicts} requests were replaced");
     assert!(wrong.is_empty(), "{} of {id} results are wrong:\n{}", wrong.len(), wrong.join("\n"));
     Ok(())
 }
 
 /// Stores the result that `inner` finds in `Situation::Repeat`.
 async fn store_result(bank: &ConflictingBank, inner: Inner) -> Result<()> {
-    let mut tx = bank.direct.begin().await?;
-    sqlx::raw_sql("DELETE FROM zklock_once").execute(&mut *tx).await?;
-    inner.call(Order::new(&bank.locks, "free", 0), &mut tx).await?;
-    Ok(tx.commit().await?)
+    sqlx::raw_sql("DELETE FROM zklock_once").execute(&bank.direct).await?;
+    let body = async |tx: &mut Connection| inner.call(Order::new(&bank.locks, "free", 0), tx).await;
+    Box::pin(bank.locks.mutex("/inner/free").transaction(body)).await
 }
 
 #[tokio::test]
@@ -363,12 +357,11 @@ async fn check_each_request(bank: &ConflictingBank, first: Transfer) -> Result<(
 async fn g12_a_busy_lock_does_not_hide_a_deadlock() -> Result<()> {
     let bank = ConflictingBank::open(&empty::mariadb().await?.0, Conflict::Deadlock).await?;
     store_result(&bank, Inner::Joined).await?;
-    let mut writer = bank.direct.begin().await?;
-    bank.locks.mutex("/inner/free").timeout(None).until_commit(&mut writer).await?;
+    let _writer = lock_fence_row(&bank.direct, "/inner/free").await?;
 
-    for (inner, id) in [(Inner::Joined, 100), (Inner::UntilCommit, 200), (Inner::UntilCommitOnce, 300)] {
+    for (inner, id) in [(Inner::Joined, 100), (Inner::UntilCommit, 200), (Inner::JoinedOnce, 300)] {
         let situation = Situation::OpenWriter;
-        let first = Transfer { id, outer: Outer::Application, inner, situation, nth: 1, fault: None };
+        let first = Transfer { id, outer: Outer::WithoutLock, inner, situation, nth: 1, fault: None };
         check_each_request(&bank, first).await?;
     }
     Ok(())
@@ -400,15 +393,13 @@ async fn g14_a_key_is_not_used_up_by_an_ignored_deadlock() -> Result<()> {
     Ok(())
 }
 
-const WITH_KEY: [Inner; 2] = [Inner::JoinedOnce, Inner::UntilCommitOnce];
-
 /// Lets `fault` meet each request that follows a deadlock at each request of the `inners`.
-async fn check_recovery(fault: Fault, outers: &[Outer], inners: [Inner; 2]) -> Result<()> {
+async fn check_recovery(fault: Fault, outers: &[Outer], inners: &[Inner]) -> Result<()> {
     let bank = ConflictingBank::open(&empty::mariadb().await?.0, Conflict::Deadlock).await?;
     let mut id = 0;
     let mut wrong = Vec::new();
     for &outer in outers {
-        for inner in inners {
+        for &inner in inners {
             'call: for nth in 1.. {
                 for later in nth + 1.. {
                     id += 1;
@@ -439,48 +430,51 @@ async fn check_recovery(fault: Fault, outers: &[Outer], inners: [Inner; 2]) -> R
 
 #[tokio::test]
 async fn g12_an_interrupted_recovery_commits_all_or_nothing() -> Result<()> {
-    check_recovery(Fault::Interruption, &[Outer::Application, Outer::Careless], WITH_KEY).await
+    check_recovery(Fault::Interruption, &[Outer::WithoutLock, Outer::Careless], &[Inner::JoinedOnce]).await
 }
 
 #[tokio::test]
 async fn g12_a_disconnected_recovery_commits_all_or_nothing() -> Result<()> {
-    check_recovery(Fault::Cut, &[Outer::Application], WITH_KEY).await
+    check_recovery(Fault::Cut, &[Outer::WithoutLock], &[Inner::JoinedOnce, Inner::UntilCommit]).await
 }
 
 #[tokio::test]
-async fn g12_a_dropped_recovery_refuses_all_later_writes() -> Result<()> {
-    check_recovery(Fault::Drop, &[Outer::Application], WITH_KEY).await?;
-    check_recovery(Fault::Drop, &[Outer::Application], [Inner::Joined, Inner::UntilCommit]).await
+async fn g12_a_dropped_recovery_commits_all_or_nothing() -> Result<()> {
+    let inners = [Inner::Joined, Inner::JoinedOnce, Inner::UntilCommit];
+    check_recovery(Fault::Drop, &[Outer::WithoutLock], &inners).await
 }
 
 /// Without `innodb_rollback_on_timeout`, the same error undoes only its statement.
 #[tokio::test]
 async fn a_transaction_that_survives_error_1205_goes_on() -> Result<()> {
     let bank = ConflictingBank::open(&empty::mariadb().await?.0, Conflict::Timeout).await?;
+    store_result(&bank, Inner::JoinedOnce).await?;
     let mut holder = bank.direct.begin().await?;
     sqlx::raw_sql(WRITE_SECOND).execute(&mut *holder).await?;
     let timeout = format!("SET STATEMENT innodb_lock_wait_timeout = 0 FOR {WRITE_SECOND}");
 
     let requests = ["SAVEPOINT", "UPDATE zklock_fence", "INSERT INTO zklock_once", BODY];
-    let calls =
-        [Inner::JoinedOnce, Inner::UntilCommitOnce].map(|inner| requests.map(|request| (inner, request)));
-    for (&(inner, request), id) in calls.as_flattened().iter().zip(1..) {
-        let mut tx = bank.pool.begin().await?;
-        insert(&mut tx, id).await?;
+    for (request, id) in requests.into_iter().zip(1..) {
+        let body = async |tx: &mut Connection| {
+            insert(tx, id).await?;
 
-        let replaced = bank.proxy.replace_request(request, 1, &timeout);
-        // The first write shares its message with the wait for the row, after whose failure the call writes again.
-        let repeat =
-            (request == "UPDATE zklock_fence").then(|| bank.proxy.replace_request(request, 2, &timeout));
-        let order = Order { statement: Some(BODY), ..Order::new(&bank.locks, "free", id) };
-        let Err(error) = inner.call(order, &mut tx).await else { panic!("{inner:?} has passed {request}") };
-        assert!(replaced.has_fired() && !may_have_committed(&*error), "{inner:?}, {request}: {error}");
-        assert!(repeat.is_none_or(|repeat| repeat.has_fired()), "{inner:?}");
+            let replaced = bank.proxy.replace_request(request, 1, &timeout);
+            // The first write shares its message with the wait for the row, after whose failure the call writes again.
+            let repeat =
+                (request == "UPDATE zklock_fence").then(|| bank.proxy.replace_request(request, 2, &timeout));
+            let order = Order { statement: Some(BODY), ..Order::new(&bank.locks, "free", id) };
+            let Err(error) = Inner::JoinedOnce.call(order, tx).await else {
+                panic!("the call has passed {request}")
+            };
+            assert!(replaced.has_fired() && !may_have_committed(&*error), "{request}: {error}");
+            assert!(repeat.is_none_or(|repeat| repeat.has_fired()));
 
-        insert(&mut tx, -id).await?;
-        tx.commit().await?;
+            anyhow::Ok(insert(tx, -id).await?)
+        };
+        Box::pin(bank.locks.transaction(body)).await?;
+
         let entries = (copies(&bank.direct, id).await?, copies(&bank.direct, -id).await?);
-        assert_eq!(entries, (1, 1), "{inner:?}, {request}");
+        assert_eq!(entries, (1, 1), "{request}");
     }
     Ok(())
 }
@@ -490,16 +484,17 @@ async fn g12_an_unread_error_after_a_commit_is_not_called_a_rollback() -> Result
     let bank = ConflictingBank::open(&empty::mariadb().await?.0, Conflict::Deadlock).await?;
 
     for (inner, id) in [(Inner::Joined, 1), (Inner::UntilCommit, 2)] {
-        let mut tx = bank.pool.begin().await?;
-        insert(&mut tx, id).await?;
-        sqlx::raw_sql("TRUNCATE imports").execute(&mut *tx).await?;
+        let body = async |tx: &mut Connection| {
+            insert(tx, id).await?;
+            sqlx::raw_sql("TRUNCATE imports").execute(&mut *tx).await?;
 
-        // The application sees the same if it has abandoned a statement, and that statement fails.
-        bank.proxy.replace_request("SAVEPOINT", 1, "SELECT * FROM missing");
-        let error = inner.call(Order::new(&bank.locks, "free", id), &mut tx).await.unwrap_err();
+            // The inner call sees the same if the body has abandoned a statement, and that statement fails.
+            bank.proxy.replace_request("SAVEPOINT", 1, "SELECT * FROM missing");
+            inner.call(Order::new(&bank.locks, "free", id), tx).await
+        };
+        let error = Box::pin(bank.locks.transaction(body)).await.unwrap_err();
+
         assert!(may_have_committed(&*error) && !is_retryable(&*error), "{inner:?}: {error}");
-
-        assert!(!tx.commit().await.is_err_and(|error| is_retryable(&error)), "{inner:?}");
         assert_eq!(copies(&bank.direct, id).await?, 1);
     }
     Ok(())

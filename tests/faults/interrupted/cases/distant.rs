@@ -13,6 +13,7 @@ use zklock_testkit::{Direction, Request};
 use super::{
     Connection, Server, Shop,
     account::{Form, call_in, open_with_timeout, own, own_once},
+    outer::in_transaction,
 };
 
 async fn distant_shop() -> Outcome<Shop> {
@@ -45,9 +46,8 @@ async fn g06_a_slow_rollback_is_confirmed_after_an_overrun() -> Outcome {
     let writes = shop.proxy().count("INSERT INTO orders");
 
     let own = own(&shop, 2, Then::Await).await;
-    let mut outer = shop.pool.begin().await?;
-    let joined = call_in(&shop, Form::Joined, &mut outer, 2, Then::Await).await;
-    outer.commit().await?;
+    let join = async |tx: &mut Connection| Ok(call_in(&shop, Form::Joined, tx, 2, Then::Await).await);
+    let joined = Box::pin(in_transaction(&shop, join)).await?;
 
     for result in [own, joined] {
         assert!(matches!(result, Err(Problem::Lock(Error::Overrun { rolled_back: true, .. }))), "{result:?}");

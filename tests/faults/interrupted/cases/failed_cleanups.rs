@@ -1,16 +1,19 @@
-//! Tests a call with `until_commit` and `once` that can neither store its result nor clean up afterwards.
+//! Tests a call with `until_commit` and `once` that fails, and cannot clean up afterwards.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use zklock::{Error, may_have_committed, zk_lock};
 use zklock_fixtures::{
-    Outcome,
-    shop::{LONG, run},
+    Outcome, Problem,
+    shop::{LONG, Then, run},
     soon,
 };
 
-use super::{Connection, Shop, account::open};
+use super::{
+    Connection, Shop,
+    account::{Form, call_in, open_with_locks_in_database},
+};
 
 /// How long a failed call waits for each statement of its cleanup.
 const WAIT_FOR_CLEANUP: Duration = Duration::from_secs(1);
@@ -36,7 +39,7 @@ async fn failed_call(shop: &Shop, tx: &mut Connection) -> Result<Error> {
 
 #[tokio::test]
 async fn g12_a_rollback_without_a_reply_is_not_reported_as_done() -> Outcome {
-    let shop = open().await?;
+    let shop = open_with_locks_in_database().await?;
     let mut outer = shop.pool.begin().await?;
     let rollback = shop.proxy().hold_request("ROLLBACK TO SAVEPOINT zklock_until_commit", 1);
 
@@ -50,7 +53,7 @@ async fn g12_a_rollback_without_a_reply_is_not_reported_as_done() -> Outcome {
 /// answer that COMMIT with a rollback, which sqlx reports as a success.
 #[tokio::test]
 async fn g12_an_interrupted_cleanup_does_not_invite_the_application_to_commit() -> Outcome {
-    let shop = open().await?;
+    let shop = open_with_locks_in_database().await?;
 
     for _ in 0..20 {
         let mut outer = shop.pool.begin().await?;
@@ -66,4 +69,20 @@ async fn g12_an_interrupted_cleanup_does_not_invite_the_application_to_commit() 
         assert!(start.elapsed() >= WAIT_FOR_CLEANUP, "{error}");
     }
     Err("no call has reported the interruption".into())
+}
+
+#[tokio::test]
+async fn g12_a_claim_that_was_not_undone_is_reported() -> Outcome {
+    let shop = Shop { timeout: Duration::from_secs(5), ..open_with_locks_in_database().await? };
+    let mut outer = shop.pool.begin().await?;
+    shop.proxy().interrupt("INSERT INTO zklock_once", 1, 0);
+    let rollback = shop.proxy().hold_request("ROLLBACK TO SAVEPOINT zklock_until_commit", 1);
+
+    let result = soon("the call", call_in(&shop, Form::UntilCommitOnce, &mut outer, 1, Then::Return)).await;
+    assert!(rollback.has_fired(), "{result:?}");
+    assert!(
+        matches!(result, Err(Problem::Lock(Error::NotCommitted { rolled_back: false, .. }))),
+        "{result:?}"
+    );
+    Ok(())
 }

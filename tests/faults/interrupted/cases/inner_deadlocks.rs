@@ -34,12 +34,12 @@ async fn open() -> Result<Shop> {
     Ok(Shop::at(&url, locks, pool)?)
 }
 
-#[zk_lock(path = "/transfer", locks = shop.locks, transactional)]
+#[zk_lock(path = "/transfer", locks = shop.locks, transactional(isolation = "read committed"))]
 async fn plain(shop: &Shop, transfer: Transfer, #[tx] tx: &mut Connection) -> Result<()> {
     transfer_body(shop, transfer, tx).await
 }
 
-#[zk_lock(path = "/transfer", retry = 1, locks = shop.locks, transactional)]
+#[zk_lock(path = "/transfer", retry = 1, locks = shop.locks, transactional(isolation = "read committed"))]
 async fn with_retry(shop: &Shop, transfer: Transfer, #[tx] tx: &mut Connection) -> Result<()> {
     transfer_body(shop, transfer, tx).await
 }
@@ -126,16 +126,17 @@ async fn g12_a_deadlock_before_a_busy_lock_does_not_hide_an_early_commit() -> Re
 
 #[tokio::test]
 async fn g12_the_lock_wait_timeout_of_an_inner_call_does_not_hide_an_early_commit() -> Result<()> {
-    #[zk_lock(path = "/payment", locks = locks, transactional)]
+    #[zk_lock(path = "/payment", locks = locks, transactional(isolation = "read committed"))]
     async fn pay(locks: &Locks, #[tx] tx: &mut Connection) -> Result<()> {
         insert(tx, 1).await?;
         sqlx::raw_sql("COMMIT; SET SESSION innodb_lock_wait_timeout = 1; BEGIN").execute(&mut *tx).await?;
-        Inner::Unfenced.call(Order::new(locks, "written", 1), tx).await
+        Inner::JoinedOnce.call(Order::new(locks, "free", 1), tx).await
     }
 
     let Shop { pool, locks, .. } = open().await?;
     let mut writer = pool.begin().await?;
-    locks.mutex("/inner/written").timeout(None).until_commit(&mut writer).await?;
+    // At REPEATABLE READ, this also locks the gap into which the inner call inserts its key.
+    sqlx::raw_sql("SELECT * FROM zklock_once FOR UPDATE").execute(&mut *writer).await?;
 
     let Err(error) = Box::pin(pay(&locks)).await else { panic!("the inner call has passed the writer") };
     assert!(!is_retryable(&*error) && may_have_committed(&*error), "{error}");

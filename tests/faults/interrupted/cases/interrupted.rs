@@ -1,16 +1,20 @@
-//! Interrupts each statement of a call in the application's transaction, after which the application commits.
+//! Interrupts each statement of a call in an open transaction, after which the owner of that transaction commits.
 
-use zklock::{Error, sqlx::Connection as _};
+use zklock::{
+    Error,
+    sqlx::{self, Connection as _},
+};
 use zklock_fixtures::{
-    Outcome, Problem,
+    Outcome, PATIENCE, Problem,
     shop::{Then, write_and},
     soon,
 };
 use zklock_testkit::Request;
 
 use super::{
-    Shop,
+    Connection, Database, Shop,
     account::{FORMS, Form, call_in, open, open_with_locks_in_database},
+    outer::{in_transaction, lock_fence_row},
 };
 
 /// How many statements of each message are interrupted in turn.
@@ -26,7 +30,28 @@ enum Course {
     BusyAtRow,
 }
 
-/// How the application's transaction has ended.
+/// The party that begins and commits the transaction.
+#[derive(Clone, Copy, Debug)]
+enum Owner {
+    Zklock,
+    Application,
+}
+
+impl Owner {
+    /// Runs `body` in a transaction, which commits if `body` succeeds.
+    async fn run(self, shop: &Shop, body: impl AsyncFnOnce(&mut Connection) -> Outcome) -> Outcome {
+        match self {
+            Self::Zklock => Box::pin(in_transaction(shop, body)).await,
+            Self::Application => {
+                let mut tx = shop.pool.begin().await?;
+                body(&mut tx).await?;
+                Ok(tx.commit().await?)
+            }
+        }
+    }
+}
+
+/// How the transaction has ended.
 enum Ending {
     Committed,
     RolledBack,
@@ -60,11 +85,18 @@ async fn g12_a_commit_is_true_after_a_locked_row() -> Outcome {
 }
 
 async fn interrupt_each_statement(forms: &[Form], course: Course) -> Outcome {
+    let is_postgres = <Database as sqlx::Database>::NAME == "PostgreSQL";
+    // Only PostgreSQL allows `until_commit` with `once`, and a lock in the application's transaction.
+    let forms = forms.iter().filter(|&&form| is_postgres || form != Form::UntilCommitOnce);
+    let owner_with_locks_in_database = if is_postgres { Owner::Application } else { Owner::Zklock };
+
     let mut with_locks_in_memory = 0;
     let mut with_locks_in_database = 0;
     for &form in forms {
-        with_locks_in_memory += count_commits(&open().await?, form, course).await?;
-        with_locks_in_database += count_commits(&open_with_locks_in_database().await?, form, course).await?;
+        with_locks_in_memory += count_commits(&open().await?, Owner::Zklock, form, course).await?;
+
+        let shop = open_with_locks_in_database().await?;
+        with_locks_in_database += count_commits(&shop, owner_with_locks_in_database, form, course).await?;
     }
 
     assert!(
@@ -75,26 +107,24 @@ async fn interrupt_each_statement(forms: &[Form], course: Course) -> Outcome {
 }
 
 /// Makes one request for each position of an interruption, and returns how many of them have committed.
-async fn count_commits(shop: &Shop, form: Form, course: Course) -> Outcome<usize> {
-    let mut first = shop.direct.begin().await?;
-    call_in(shop, form, &mut first, 0, Then::Return).await?;
-    first.commit().await?;
+async fn count_commits(shop: &Shop, owner: Owner, form: Form, course: Course) -> Outcome<usize> {
+    owner.run(shop, async |tx| Ok(call_in(shop, form, tx, 0, Then::Return).await?)).await?;
 
-    let mut holder = shop.direct.begin().await?;
-    if course == Course::BusyAtRow {
-        call_in(shop, form, &mut holder, 1, Then::Return).await?;
-    }
+    let _writer = match course {
+        Course::BusyAtRow => Some(lock_fence_row(&shop.direct, "/account").await?),
+        _ => None,
+    };
     let _guard = match course {
-        Course::BusyInStore => {
-            Some(shop.locks.mutex("/account").ignore_transactions().timeout(None).acquire().await?)
-        }
+        Course::BusyInStore => Some(shop.locks.mutex("/account").timeout(None).acquire().await?),
         _ => None,
     };
 
     let mut commits = 0;
     let mut position = STATEMENTS;
     loop {
-        match soon("a request", Box::pin(check_request(shop, form, course, position))).await? {
+        // The call does not wait, so the previous request must have released the lock.
+        assert!(shop.locks.flush(PATIENCE).await);
+        match soon("a request", Box::pin(check_request(shop, owner, form, course, position))).await? {
             Ending::Committed => commits += 1,
             Ending::RolledBack => {}
             Ending::Uninterrupted => break,
@@ -109,57 +139,65 @@ async fn count_commits(shop: &Shop, form: Form, course: Course) -> Outcome<usize
 }
 
 /// Makes one request with an interruption at `position`.
-async fn check_request(shop: &Shop, form: Form, course: Course, position: usize) -> Outcome<Ending> {
+async fn check_request(
+    shop: &Shop,
+    owner: Owner,
+    form: Form,
+    course: Course,
+    position: usize,
+) -> Outcome<Ending> {
     let id = i64::try_from(position)?;
-    let mut outer = shop.pool.begin().await?;
-    // This leaves a savepoint behind that has the same name as that of a joined call.
-    outer.begin().await?.rollback().await?;
-    write_and(&mut *outer, -id, Then::Return).await?;
-
-    let rule = shop.proxy().interrupt(Request::Any, (position / STATEMENTS) as u64, position % STATEMENTS);
     let key = if course == Course::Repeat { 0 } else { id };
     let then = if course == Course::Decline { Then::Fail } else { Then::Return };
-    let result = call_in(shop, form, &mut outer, key, then).await;
-    if !rule.has_fired() {
-        let is_expected = match course {
-            Course::Success | Course::Repeat => result.is_ok(),
-            Course::Decline => matches!(result, Err(Problem::Own(_))),
-            Course::BusyInStore | Course::BusyAtRow => {
-                matches!(result, Err(Problem::Lock(Error::Busy { .. })))
-            }
-        };
-        assert!(is_expected, "{form:?} without an interruption: {result:?}");
 
+    let mut called = None;
+    let body = async |tx: &mut Connection| {
+        // This leaves a savepoint behind that has the same name as that of a joined call.
+        tx.begin().await?.rollback().await?;
+        write_and(tx, -id, Then::Return).await?;
+
+        let rule =
+            shop.proxy().interrupt(Request::Any, (position / STATEMENTS) as u64, position % STATEMENTS);
+        let result = call_in(shop, form, tx, key, then).await;
+        let (result, _) = called.insert((result, rule.has_fired()));
         shop.proxy().heal()?;
-        outer.commit().await?;
-        assert!(shop.is_written(-id).await?);
-        return Ok(Ending::Uninterrupted);
-    }
+        if may_go_on(result) { Ok(()) } else { Err("the inner call has failed".into()) }
+    };
+    let committed = owner.run(shop, body).await;
+    // The pool's only connection returns after the transaction has ended.
+    drop(shop.pool.acquire().await?);
 
-    let context = format!("{form:?} at position {position}: {result:?}");
+    let (result, is_interrupted) = called.ok_or_else(|| format!("no call was made: {committed:?}"))?;
+    let context = format!("{owner:?}, {form:?} at position {position}: {result:?}, then {committed:?}");
     if let Err(Problem::Lock(error)) = &result {
         let text = error.to_string();
         assert!(!text.contains("Make sure that the body") && !text.contains("the body ignored"), "{context}");
     }
 
-    let may_go_on = matches!(
+    let is_committed = committed.is_ok();
+    let has_written = is_committed && result.is_ok() && course == Course::Success;
+    assert_eq!(shop.is_written(-id).await?, is_committed, "the outer row; {context}");
+    assert_eq!(shop.is_written(id).await?, has_written, "the body's row; {context}");
+    if is_interrupted {
+        return Ok(if is_committed { Ending::Committed } else { Ending::RolledBack });
+    }
+
+    let is_expected = match course {
+        Course::Success | Course::Repeat => result.is_ok(),
+        Course::Decline => matches!(result, Err(Problem::Own(_))),
+        Course::BusyInStore | Course::BusyAtRow => matches!(result, Err(Problem::Lock(Error::Busy { .. }))),
+    };
+    assert!(is_expected && is_committed, "without an interruption: {context}");
+    Ok(Ending::Uninterrupted)
+}
+
+/// Returns whether `result` allows the caller to commit its other writes.
+fn may_go_on(result: &Result<(), Problem>) -> bool {
+    matches!(
         result,
         Ok(())
             | Err(Problem::Own(_)
                 | Problem::Database(_)
                 | Problem::Lock(Error::Busy { .. } | Error::NotCommitted { rolled_back: true, .. }))
-    );
-    let is_committed = if may_go_on {
-        outer.commit().await.is_ok()
-    } else {
-        drop(outer);
-        false
-    };
-    // The pool's only connection returns after the transaction has ended.
-    drop(shop.pool.acquire().await?);
-
-    let has_written = is_committed && result.is_ok() && course == Course::Success;
-    assert_eq!(shop.is_written(-id).await?, is_committed, "the application's row; {context}");
-    assert_eq!(shop.is_written(id).await?, has_written, "the body's row; {context}");
-    Ok(if is_committed { Ending::Committed } else { Ending::RolledBack })
+    )
 }

@@ -11,18 +11,18 @@ use zklock_fixtures::{
 
 use super::{
     Connection, Shop,
-    account::{Form, call_in, open},
+    account::{Form, call_in, open_with_locks_in_database},
 };
 
 /// The step of the body that is interrupted.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Step {
+enum Step {
     Savepoint,
     JoinedCall,
 }
 
 #[zk_lock(path = "/order", once(name = "order", skip(step)), timeout = LONG, locks = shop.locks, until_commit = tx)]
-pub(super) async fn order(shop: &Shop, tx: &mut Connection, step: Step) -> Result<(), Problem> {
+async fn order(shop: &Shop, tx: &mut Connection, step: Step) -> Result<(), Problem> {
     let rule = match step {
         Step::Savepoint => {
             let rule = shop.proxy().interrupt("SAVEPOINT _sqlx_savepoint_1", 1, 0);
@@ -42,7 +42,7 @@ pub(super) async fn order(shop: &Shop, tx: &mut Connection, step: Step) -> Resul
 
 /// Checks that the body's error is returned only if the application's transaction can still commit its write.
 async fn check(step: Step) -> Outcome {
-    let shop = open().await?;
+    let shop = open_with_locks_in_database().await?;
     let mut outer = shop.pool.begin().await?;
     // This leaves a savepoint behind that has the same name as that of a joined call.
     outer.begin().await?.rollback().await?;

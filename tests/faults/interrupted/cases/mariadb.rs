@@ -1,6 +1,10 @@
 use std::time::Duration;
 
-use zklock::{Error, sqlx, zk_lock};
+use zklock::{
+    Error,
+    sqlx::{self, Connection as _},
+    zk_lock,
+};
 use zklock_fixtures::{
     Outcome, Problem,
     empty::mariadb as empty_database,
@@ -11,7 +15,7 @@ use zklock_testkit::{MariaDb as Server, Request};
 
 use self::{
     account::{open, open_with_timeout, own, own_once},
-    lost_savepoints::Step,
+    outer::in_transaction,
 };
 
 mod abandoned;
@@ -33,7 +37,7 @@ mod ignored_deadlock;
 mod inner;
 mod inner_deadlocks;
 mod interrupted;
-mod lost_savepoints;
+mod outer;
 mod repeats;
 mod retry_broken;
 mod retry_deadlocks;
@@ -98,20 +102,28 @@ async fn an_interrupted_call_with_retry_leaves_autocommit_on() -> Outcome {
     Ok(())
 }
 
-/// Ignores the errors of an inner call whose failed `begin` has ended the transaction, and of a later write.
-#[zk_lock(path = "/checkout", timeout = LONG, locks = shop.locks, transactional(pool = shop.pool))]
-async fn write_after_failed_order(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Problem> {
-    assert!(Box::pin(lost_savepoints::order(shop, tx, Step::Savepoint)).await.is_err());
-    for _ in 0..4 {
-        drop(write_and(tx, 1, Then::Return).await);
-    }
-    Ok(())
+/// In sqlx 0.9.1, a nested `begin` that fails rolls back twice, which ends the whole transaction.
+#[zk_lock(path = "/order", timeout = LONG, locks = shop.locks, until_commit = tx)]
+async fn fail_to_begin(shop: &Shop, tx: &mut Connection) -> Result<(), Problem> {
+    let savepoint = shop.proxy().interrupt("SAVEPOINT _sqlx_savepoint_1", 1, 0);
+    let result = tx.begin().await.map(drop);
+    assert!(savepoint.has_fired());
+    Ok(result?)
 }
 
 #[tokio::test]
 async fn g12_an_enclosing_call_cannot_write_after_a_rollback_by_the_driver() -> Outcome {
     let shop = open().await?;
-    let result = soon("the call", Box::pin(write_after_failed_order(&shop))).await;
+    let ignore_errors = async |tx: &mut Connection| {
+        let result = Box::pin(fail_to_begin(&shop, tx)).await;
+        assert!(matches!(result, Err(Problem::Database(_))), "{result:?}");
+        for _ in 0..4 {
+            drop(write_and(tx, 1, Then::Return).await);
+        }
+        Ok(())
+    };
+
+    let result = soon("the call", Box::pin(in_transaction(&shop, ignore_errors))).await;
     assert!(result.is_err() && !shop.is_written(1).await?, "{result:?}");
     Ok(())
 }

@@ -1,10 +1,11 @@
-use std::time::Duration;
-
 use zklock::{Error, sqlx};
-use zklock_fixtures::{Outcome, Problem, empty::postgres as empty_database, patient, shop::Then, soon};
+use zklock_fixtures::{Outcome, Problem, empty::postgres as empty_database, patient, shop::Then};
 use zklock_testkit::{Postgres as Server, Rule};
 
-use self::account::{Form, call_in, open, open_with_locks_in_database, own};
+use self::{
+    account::{Form, call_in, open_with_locks_in_database, own},
+    outer::in_transaction,
+};
 
 #[path = "../../../common/account.rs"]
 mod account;
@@ -19,6 +20,7 @@ mod inner;
 mod interrupted;
 mod late_breaks;
 mod lost_savepoints;
+mod outer;
 mod repeats;
 mod retry_broken;
 mod retry_deadlocks;
@@ -32,7 +34,7 @@ const DISCONNECT: &str = "SELECT pg_terminate_backend(pg_backend_pid())";
 
 #[tokio::test]
 async fn g12_a_rollback_that_keeps_failing_replaces_the_error_of_the_body() -> Outcome {
-    let shop = open().await?;
+    let shop = open_with_locks_in_database().await?;
     let mut outer = shop.pool.begin().await?;
     let rules = [1, 2].map(|nth| shop.proxy().interrupt("ROLLBACK TO SAVEPOINT zklock_until_commit", nth, 0));
 
@@ -44,7 +46,7 @@ async fn g12_a_rollback_that_keeps_failing_replaces_the_error_of_the_body() -> O
 
 #[tokio::test]
 async fn g14_a_repeat_that_cannot_release_its_savepoint_does_not_deny_the_first_commit() -> Outcome {
-    let shop = open().await?;
+    let shop = open_with_locks_in_database().await?;
     let mut first = shop.pool.begin().await?;
     call_in(&shop, Form::UntilCommitOnce, &mut first, 1, Then::Return).await?;
     first.commit().await?;
@@ -60,15 +62,21 @@ async fn g14_a_repeat_that_cannot_release_its_savepoint_does_not_deny_the_first_
 
 #[tokio::test]
 async fn g12_a_later_call_does_not_hide_an_interrupted_cleanup_from_commit() -> Outcome {
-    for shop in [open().await?, open_with_locks_in_database().await?] {
-        let mut outer = shop.pool.begin().await?;
+    let shop = open_with_locks_in_database().await?;
+    let fail_twice = async |outer: &mut Connection| {
         let cleanup = shop.proxy().interrupt("RELEASE SAVEPOINT _sqlx", 1, 0);
-
         for then in [Then::Fail, Then::Return] {
-            assert!(call_in(&shop, Form::Joined, &mut outer, 1, then).await.is_err());
+            assert!(call_in(&shop, Form::Joined, outer, 1, then).await.is_err());
         }
-        assert!(cleanup.has_fired() && outer.commit().await.is_err());
-    }
+        assert!(cleanup.has_fired());
+        Ok(())
+    };
+
+    let mut outer = shop.pool.begin().await?;
+    fail_twice(&mut outer).await?;
+    assert!(outer.commit().await.is_err());
+
+    assert!(Box::pin(in_transaction(&shop, fail_twice)).await.is_err());
     Ok(())
 }
 
@@ -79,42 +87,14 @@ async fn g12_an_interrupted_search_for_held_paths_is_not_reported_as_busy() -> O
     let shop = open_with_locks_in_database().await?;
     let _guard = shop.locks.mutex("/account").ignore_transactions().acquire().await?;
 
-    for statement in ["SHOW application_name", "zklock.held"] {
-        let mut outer = shop.pool.begin().await?;
-        shop.locks.mutex("/other").until_commit(&mut outer).await?;
-        let search = shop.proxy().interrupt(statement, 1, 0);
-
-        let result = call_in(&shop, Form::Joined, &mut outer, 1, Then::Return).await;
-        assert!(search.has_fired(), "{statement}");
-        let Err(Problem::Lock(error @ Error::Database { .. })) = result else { panic!("{result:?}") };
-        assert!(error.to_string().contains("canceling statement"), "{error}");
-        outer.rollback().await?;
-    }
-    Ok(())
-}
-
-#[tokio::test]
-async fn g13_a_search_for_held_paths_without_a_reply_ends_at_the_timeout() -> Outcome {
-    let shop = Shop { timeout: Duration::from_secs(1), ..open_with_locks_in_database().await? };
-    let _guard = shop.locks.mutex("/account").ignore_transactions().acquire().await?;
     let mut outer = shop.pool.begin().await?;
-    let search = shop.proxy().hold_reply("SHOW application_name", 1);
+    shop.locks.mutex("/other").until_commit(&mut outer).await?;
+    let search = shop.proxy().interrupt("zklock.held", 1, 0);
 
-    let result = soon("the call", call_in(&shop, Form::Joined, &mut outer, 1, Then::Return)).await;
-    search.fired().await?;
+    let result = call_in(&shop, Form::Joined, &mut outer, 1, Then::Return).await;
+    assert!(search.has_fired());
     let Err(Problem::Lock(error @ Error::Database { .. })) = result else { panic!("{result:?}") };
-    assert!(error.to_string().contains("no reply"), "{error}");
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_search_for_held_paths_does_not_hide_a_timeout_of_zero() -> Outcome {
-    let shop = Shop { timeout: Duration::ZERO, ..open_with_locks_in_database().await? };
-    let mut outer = shop.pool.begin().await?;
-    let _search = shop.proxy().hold_reply("SHOW application_name", 1);
-
-    let result = soon("the call", call_in(&shop, Form::Joined, &mut outer, 1, Then::Return)).await;
-    assert!(matches!(result, Err(Problem::Lock(Error::Config { .. }))), "{result:?}");
+    assert!(error.to_string().contains("canceling statement"), "{error}");
     Ok(())
 }
 

@@ -1,6 +1,16 @@
 //! The option `retry` after a statement of the body has met a broken connection.
 
-use std::{collections::VecDeque, error::Error as StdError, fmt, io, sync::Mutex, time::Duration};
+use std::{
+    collections::VecDeque,
+    error::Error as StdError,
+    fmt, io,
+    ops::Deref,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use anyhow::{Result, bail};
 use zklock::{
@@ -15,6 +25,7 @@ use super::{
     Connection, DISCONNECT, Database, Shop,
     charges::{STORES, Store, charge, kind, open, runs_and_charges},
 };
+use crate::reconnecting::Reconnecting;
 
 /// What happens in one run of a body, after it has written its charge.
 #[derive(Clone, Copy, Debug)]
@@ -64,10 +75,8 @@ impl Remote {
         self
     }
 
-    /// Returns the pool of an attempt. An outage lasts until the next attempt asks for its pool.
-    fn pool(&self) -> Pool<Database> {
-        self.proxy.heal().unwrap();
-        self.pool.clone()
+    fn reconnecting(&self) -> Reconnecting<'_, Database> {
+        Reconnecting { pool: &self.pool, proxy: &self.proxy }
     }
 
     async fn body(&self, tx: &mut Connection) -> Result<()> {
@@ -77,7 +86,7 @@ impl Remote {
         match fault {
             Fault::Cut => {}
             Fault::EndedByServer => _ = sqlx::raw_sql(DISCONNECT).execute(&mut *tx).await?,
-            Fault::CutInJoinedCall => self.cut_in_joined_call(tx).await?,
+            Fault::CutInJoinedCall => self.cut_in_joined_call(&mut *tx).await?,
             Fault::CutAndDeclined => {
                 self.proxy.cut();
                 bail!("insufficient funds");
@@ -120,8 +129,8 @@ impl Remote {
     }
 
     /// The call's own body succeeds, so the release of its savepoint meets the break.
-    #[zk_lock(path = "/stock", locks = self.shop.locks, transactional(pool = outer))]
-    async fn cut_in_joined_call(&self, outer: &mut Connection, #[tx] _tx: &mut Connection) -> Result<()> {
+    #[zk_lock(path = "/stock", locks = self.shop.locks, transactional)]
+    async fn cut_in_joined_call(&self, #[tx(join)] _tx: &mut Connection) -> Result<()> {
         self.proxy.cut();
         Ok(())
     }
@@ -131,35 +140,28 @@ impl Remote {
         Ok(())
     }
 
-    #[zk_lock(
-        path = "/orders/1",
-        locks = self.shop.locks,
-        once(name = "pay", key = "{key}"),
-        retry = 3,
-        transactional(pool = self.pool())
-    )]
-    async fn pay(&self, key: &str, #[tx] tx: &mut Connection) -> Result<()> {
-        self.body(tx).await
+    async fn pay(&self, key: &str) -> Result<()> {
+        self.pay_on(key, &self.reconnecting()).await
     }
 
-    /// Each attempt takes the next of `pools`.
+    /// Each attempt dereferences `pool` again.
     #[zk_lock(
         path = "/orders/1",
         locks = self.shop.locks,
-        once(name = "pay_on", key = "{key}", skip(pools)),
-        retry = 1,
-        transactional(pool = next(pools))
+        once(name = "pay_on", key = "{key}", skip(pool)),
+        retry = 3,
+        transactional(pool = **pool, isolation = "read committed")
     )]
     async fn pay_on(
         &self,
         key: &str,
-        pools: &Mutex<Vec<Pool<Database>>>,
+        pool: &(dyn Deref<Target = Pool<Database>> + Sync),
         #[tx] tx: &mut Connection,
     ) -> Result<()> {
         self.body(tx).await
     }
 
-    #[zk_lock(path = "/orders/1", locks = self.shop.locks, retry = 3, transactional(pool = self.pool()))]
+    #[zk_lock(path = "/orders/1", locks = self.shop.locks, retry = 3, transactional(pool = self.pool))]
     async fn pay_without_key(&self, #[tx] tx: &mut Connection) -> Result<()> {
         self.body(tx).await
     }
@@ -170,10 +172,29 @@ impl Remote {
         once(name = "pay_with_own_error", key = "{key}"),
         retry = 3,
         retry_if = is_transient,
-        transactional(pool = self.pool())
+        transactional(pool = self.pool, isolation = "read committed")
     )]
     async fn pay_with_own_error(&self, key: &str, #[tx] tx: &mut Connection) -> Result<(), Transparent> {
         self.body(tx).await.map_err(Transparent)
+    }
+}
+
+/// Gives a call the pool of `remote` until its body has run, and the `unreachable` pool afterwards.
+struct FailingPool<'a> {
+    remote: &'a Remote,
+    unreachable: &'a Pool<Database>,
+    has_failed: AtomicBool,
+}
+
+impl Deref for FailingPool<'_> {
+    type Target = Pool<Database>;
+
+    fn deref(&self) -> &Pool<Database> {
+        if self.remote.shop.runs.load(Ordering::Relaxed) == 0 {
+            return &self.remote.pool;
+        }
+        self.has_failed.store(true, Ordering::Relaxed);
+        self.unreachable
     }
 }
 
@@ -197,10 +218,6 @@ impl StdError for Transparent {
     fn source(&self) -> Option<&(dyn StdError + 'static)> {
         self.0.source()
     }
-}
-
-fn next(pools: &Mutex<Vec<Pool<Database>>>) -> Pool<Database> {
-    pools.lock().expect("no test panics while it holds this mutex").remove(0)
 }
 
 fn is_transient(error: &Transparent) -> bool {
@@ -291,12 +308,12 @@ async fn a_repeat_that_cannot_begin_is_retryable_only_if_the_error_of_the_body_w
     let unreachable = options.connect_lazy(&outage.url(&remote.shop.url))?;
 
     for (fault, is_retryable) in [(Fault::CutBeforeJoinedCall, true), (Fault::CutAfterHandledBusy, false)] {
-        let pools = Mutex::new(vec![remote.pool.clone(), unreachable.clone()]);
-        let error = remote.with(&[fault]).pay_on("key", &pools).await.unwrap_err();
+        let pool = FailingPool { remote: &remote, unreachable: &unreachable, has_failed: false.into() };
+        let error = remote.with(&[fault]).pay_on("key", &pool).await.unwrap_err();
 
         let advice = (zklock::is_retryable(&*error), zklock::may_have_committed(&*error));
         assert_eq!(advice, (is_retryable, !is_retryable), "{fault:?}: {error}");
-        assert!(pools.into_inner()?.is_empty(), "{fault:?} was not repeated");
+        assert!(pool.has_failed.into_inner(), "{fault:?} was not repeated");
         assert_eq!(runs_and_charges(&remote.shop).await?, (1, 0));
     }
     Ok(())

@@ -3,16 +3,16 @@
 use anyhow::{Result, ensure};
 use zklock::{
     Locks,
-    sqlx::{self, MySql, MySqlPool, Row as _, mysql::MySqlPoolOptions},
+    sqlx::{self, MySqlPool, Row as _},
 };
 use zklock_fixtures::{empty, with_long_limits};
 use zklock_testkit::{Proxy, Request};
 
 use super::{
     Connection,
-    conflicts::outdate_snapshot,
     inner::{Inner, Order, create_tables},
 };
+use crate::mariadb_server::pool_with;
 
 /// Returns the session's settings, except those that change by themselves.
 async fn settings(pool: &MySqlPool) -> Result<Vec<(String, String)>> {
@@ -25,10 +25,9 @@ async fn settings(pool: &MySqlPool) -> Result<Vec<(String, String)>> {
         .collect()
 }
 
-/// A pool with one connection behind a proxy, and a second pool that bypasses the proxy.
+/// A pool with one connection behind a proxy.
 struct Session {
     pool: MySqlPool,
-    direct: MySqlPool,
     proxy: Proxy,
     locks: Locks,
     usual: Vec<(String, String)>,
@@ -36,18 +35,23 @@ struct Session {
 
 impl Session {
     async fn open(url: &str) -> Result<Self> {
-        let direct = create_tables(url).await?;
+        create_tables(url).await?;
         let proxy = Proxy::start(url).await?;
-        let pool = MySqlPoolOptions::new().max_connections(1).connect(&proxy.url(url)).await?;
-        let locks = with_long_limits("memory:").pool(direct.clone()).await?;
+        let pool =
+            pool_with(&proxy.url(url), "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED").await?;
+        let locks = with_long_limits("memory:").pool(pool.clone()).await?;
         let usual = settings(&pool).await?;
-        Ok(Self { pool, direct, proxy, locks, usual })
+        Ok(Self { pool, proxy, locks, usual })
     }
 
-    /// Calls `inner` after another holder has outdated the snapshot of `tx`.
-    async fn call(&self, inner: Inner, tx: &mut Connection) -> Result<()> {
-        outdate_snapshot(&self.locks, &self.direct, tx).await?;
-        inner.call(Order { statement: Some("DO 0"), ..Order::new(&self.locks, "free", 0) }, tx).await
+    /// Calls `inner` in the transaction of `outer`, and ignores the result.
+    async fn call(&self, outer: Outer, inner: Inner) {
+        let order = Order { statement: Some("DO 0"), ..Order::new(&self.locks, "free", 0) };
+        let body = async |tx: &mut Connection| inner.call(order, tx).await;
+        match outer {
+            Outer::LockedCall => drop(Box::pin(self.locks.mutex("/order").transaction(body)).await),
+            Outer::WithoutLock => drop(Box::pin(self.locks.transaction(body)).await),
+        }
     }
 
     async fn changed_settings(&self) -> Result<Vec<(String, String)>> {
@@ -59,9 +63,8 @@ impl Session {
     async fn drop_at_each_request(&self, outer: Outer, inner: Inner) -> Result<()> {
         for nth in 1.. {
             let reply = self.proxy.hold_reply(Request::Any, nth);
-            let body = async |tx: &mut Connection| self.call(inner, tx).await;
             let has_ended = tokio::select! {
-                () = Box::pin(outer.run(&self.locks, &self.pool, body)) => true,
+                () = Box::pin(self.call(outer, inner)) => true,
                 fired = reply.fired() => fired.map(|()| false)?,
             };
             self.proxy.heal()?;
@@ -79,8 +82,7 @@ impl Session {
     /// Breaks the inner lock at the `nth` request. Returns `false` if the transaction has sent fewer requests.
     async fn break_at(&self, outer: Outer, inner: Inner, nth: u64) -> Result<bool> {
         let reply = self.proxy.hold_reply(Request::Any, nth);
-        let body = async |tx: &mut Connection| self.call(inner, tx).await;
-        let mut call = Box::pin(outer.run(&self.locks, &self.pool, body));
+        let mut call = Box::pin(self.call(outer, inner));
         let is_pending = tokio::select! {
             () = &mut call => false,
             fired = reply.fired() => fired.map(|()| true)?,
@@ -102,29 +104,11 @@ impl Session {
     }
 }
 
-/// The owner of the transaction around an inner call.
-#[derive(Clone, Copy, Debug, PartialEq)]
+/// The call that begins the transaction around an inner call.
+#[derive(Clone, Copy, Debug)]
 enum Outer {
     LockedCall,
-    Application,
-}
-
-impl Outer {
-    /// Runs `body` in a transaction on `pool`, and ignores the result.
-    async fn run(
-        self,
-        locks: &Locks,
-        pool: &MySqlPool,
-        body: impl AsyncFnOnce(&mut Connection) -> Result<()>,
-    ) {
-        match self {
-            Self::LockedCall => drop(locks.mutex("/order").transaction_on::<MySql, _, _>(pool, body).await),
-            Self::Application => {
-                let mut tx = pool.begin().await.expect("the pool has a connection");
-                drop(body(&mut tx).await);
-            }
-        }
-    }
+    WithoutLock,
 }
 
 #[tokio::test]
@@ -147,17 +131,15 @@ async fn a_call_that_loses_its_lock_at_any_request_leaves_no_setting() -> Result
         (Outer::LockedCall, Inner::Joined),
         (Outer::LockedCall, Inner::UntilCommit),
         (Outer::LockedCall, Inner::Unfenced),
-        (Outer::Application, Inner::Joined),
-        (Outer::Application, Inner::UntilCommit),
+        (Outer::WithoutLock, Inner::Joined),
+        (Outer::WithoutLock, Inner::UntilCommit),
     ];
     for (outer, inner) in forms {
         let mut nth = 1;
         while session.break_at(outer, inner, nth).await? {
             nth += 1;
         }
-        // The application's transaction sends BEGIN, its read, the savepoint and the message for the fence row.
-        let fewest = if outer == Outer::Application { 4 } else { 5 };
-        assert!(nth > fewest, "{inner:?} has ended after {nth} requests");
+        assert!(nth > 5, "{inner:?} has ended after {nth} requests");
     }
     Ok(())
 }
