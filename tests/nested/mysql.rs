@@ -6,17 +6,7 @@ use zklock_testkit::MySql;
 #[ignore = "needs MySQL; run scripts/test --mysql"]
 async fn the_mariadb_tests_pass_on_mysql() -> Outcome {
     MySql::repeat("mariadb::", &["inner_locks::"]).await?;
-    for tests in [
-        "guards::g02",
-        "readers::mariadb::",
-        "unfenced_rows::mariadb::",
-        "unfenced_rows::g02",
-        "unfenced_rows::an_import",
-        "rules::",
-        "lost_transaction::",
-        "shared_holders::a_semaphore",
-        "shared_holders::g12",
-    ] {
+    for tests in ["guards::g02", "rules::mariadb::", "shared_locks::"] {
         MySql::repeat(tests, &[]).await?;
     }
     // These tests read the counters of the whole server, so each one runs alone.

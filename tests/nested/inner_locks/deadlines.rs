@@ -1,35 +1,18 @@
 //! A kept lock follows the outer deadline, and its end stops the outer body.
+//! `open_transactions::timeouts` tests the `timeout` of each form of inner call.
 
-use std::{
-    future::pending,
-    thread,
-    time::{Duration, Instant},
-};
+use std::{future::pending, time::Duration};
 
 use zklock::{
     Database, Error, Guard, Locks, TestClock,
-    sqlx::{MySql, Pool, Postgres, Sqlite, Transaction},
+    sqlx::{MySql, PgConnection, Pool, Postgres, Sqlite},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, PATIENCE, Problem, soon};
+use zklock_fixtures::{Outcome, Problem, patient, soon};
 
 use super::{Called, joined, mariadb_url, on_every_store, outer, postgres_url, sqlite_url, unnamed};
 
 const HOUR: Duration = Duration::from_hours(1);
-
-#[zk_lock(path = "/inner", timeout = "1h", locks = locks, transactional(pool = outer))]
-async fn joined_for_an_hour<DB: Database>(
-    locks: &Locks,
-    outer: &mut Transaction<'_, DB>,
-    #[tx] _tx: &mut Transaction<'_, DB>,
-) -> Called {
-    Ok(())
-}
-
-#[zk_lock(path = "/inner", timeout = "1h", locks = locks)]
-async fn unnamed_for_an_hour(locks: &Locks) -> Called {
-    Ok(())
-}
 
 #[zk_lock(path = ["/inner", "/second"], locks = locks)]
 async fn list_around(locks: &Locks, work: impl Future<Output = Called>) -> Called {
@@ -51,9 +34,9 @@ async fn check_deadlines<DB: Database>(url: &str) -> Outcome {
             // The second round re-enters the lock after its first `timeout` has passed.
             for _ in 0..2 {
                 match way {
-                    "joined" => joined(locks, tx).await?,
+                    "joined" => joined(locks, &mut *tx).await?,
                     "unnamed" => unnamed(locks).await?,
-                    _ => list_around(locks, joined(locks, tx)).await?,
+                    _ => list_around(locks, joined(locks, &mut *tx)).await?,
                 }
                 clock.advance(2 * HOUR);
                 assert_eq!(locks.inspect("/inner").await?.len(), 1, "{way}");
@@ -62,27 +45,20 @@ async fn check_deadlines<DB: Database>(url: &str) -> Outcome {
         });
         soon(way, committed).await?;
     }
-    for (way, hours, expected) in
-        [("joined", 2, "/inner"), ("unnamed", 2, "/inner"), ("default", 25, "/outer")]
-    {
-        let stopped = outer::<DB, ()>(locks, async |tx| {
-            match way {
-                "joined" => joined_for_an_hour(locks, tx).await?,
-                "unnamed" => unnamed_for_an_hour(locks).await?,
-                _ => joined(locks, tx).await?,
-            }
-            clock.advance(hours * HOUR);
-            pending().await
-        });
-        let stopped = soon(way, stopped).await;
-        let Err(Problem::Lock(Error::Overrun { path, .. })) = &stopped else { panic!("{way}: {stopped:?}") };
-        assert_eq!(path.as_str(), expected, "{way}");
-    }
+
+    let stopped = outer::<DB, ()>(locks, async |tx| {
+        joined(locks, tx).await?;
+        clock.advance(25 * HOUR);
+        pending().await
+    });
+    let stopped = soon("the outer overrun", stopped).await;
+    let Err(Problem::Lock(Error::Overrun { path, .. })) = &stopped else { panic!("{stopped:?}") };
+    assert_eq!(path.as_str(), "/outer");
     Ok(())
 }
 
 #[tokio::test]
-async fn g06_only_a_written_timeout_limits_a_kept_lock() -> Outcome {
+async fn g06_a_kept_lock_lasts_as_long_as_its_transaction() -> Outcome {
     check_deadlines::<Postgres>(&postgres_url().await?).await?;
     check_deadlines::<MySql>(&mariadb_url().await?).await?;
     let folder = tempfile::tempdir()?;
@@ -97,18 +73,12 @@ async fn g06_a_call_under_a_kept_lock_reports_the_timeout_that_has_ended_its_tra
     let locks = &builder.test_clock(&clock).pool(pool).await?;
 
     let mut checked = Ok(());
-    let stopped = outer::<Postgres, _>(locks, async |tx| {
+    let stopped = outer::<Postgres, _>(locks, async |_| {
         unnamed(locks).await?;
-        let brief = locks.mutex("/brief").timeout(HOUR);
-        brief.transaction_on::<Postgres, _, Error>(tx, async |_| Ok(())).await?;
 
         // The body must not yield, because zklock would stop it before it has checked the guard.
         with_guard(locks, |guard| {
-            clock.advance(2 * HOUR);
-            let deadline = Instant::now() + PATIENCE;
-            while guard.is_held() && Instant::now() < deadline {
-                thread::yield_now();
-            }
+            clock.advance(25 * HOUR);
             checked = guard.check();
         })
         .await
@@ -125,12 +95,12 @@ async fn g07_breaking_a_kept_lock_stops_the_outer_body() -> Outcome {
     on_every_store(async |locks| {
         // The transaction has a `Locks` of its own, because a break may end the holder's whole session.
         let pool = Pool::<Postgres>::connect(&postgres_url().await?).await?;
-        let own = Locks::builder("memory:").pool(pool).await?;
-        let stopped = outer::<Postgres, ()>(&own, async |_| {
+        let own = patient("memory:").pool(pool).await?;
+        let stopped = own.transaction(async |_: &mut PgConnection| {
             unnamed(locks).await?;
             let (admin, status) = (locks.admin(), locks.admin().show("/inner").await?);
             tokio::spawn(async move { admin.break_lock(&status.holders[0]).await });
-            pending().await
+            pending::<Called>().await
         });
         let stopped = soon("the end of the outer body", stopped).await;
         let Err(Problem::Lock(Error::Lost { path, .. })) = &stopped else { panic!("{stopped:?}") };

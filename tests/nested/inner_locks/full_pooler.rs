@@ -33,7 +33,7 @@ async fn the_error_behind_a_full_pooler_names_cures_that_work() -> Outcome {
     let refused = order(locks, async |_| unnamed(locks).await).await;
 
     let Err(Problem::Lock(error @ Error::Database { .. })) = refused else { panic!("{refused:?}") };
-    for cure in ["`pool_size`", "`until_commit = tx`", "`until_commit = false`"] {
+    for cure in ["`pool_size`", "`until_commit`", "`ignore_transactions`"] {
         assert!(error.to_string().contains(cure), "{error}");
     }
 

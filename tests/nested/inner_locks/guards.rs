@@ -1,11 +1,11 @@
 //! A `Guard` that a `transactional` body acquires is an inner lock that names no connection.
 
-use std::{future::pending, time::Duration};
+use std::time::Duration;
 
 use sea_orm::ConnectionTrait as _;
 use zklock::{
     Database, Error, Guard, Lock, Locks, SeaOrmTx, TestClock, blocking,
-    sqlx::{self, MySql, MySqlConnection, MySqlPool, PgConnection, PgPool, Pool, Postgres, Sqlite},
+    sqlx::{MySql, MySqlConnection, MySqlPool, PgConnection, PgPool, Pool, Postgres, Sqlite},
     zk_lock,
 };
 use zklock_fixtures::{Outcome, Problem, chroot, patient, queued, soon};
@@ -188,17 +188,14 @@ async fn g06_only_a_chosen_timeout_of_a_guard_ends_its_transaction() -> Outcome 
     });
     soon("the transaction", called).await?;
 
-    for is_dropped in [true, false] {
-        let stopped = outer::<Postgres, ()>(locks, async |_| {
-            let guard = locks.mutex("/inner").timeout(HOUR).acquire().await?;
-            let _guard = (!is_dropped).then_some(guard);
-            clock.advance(2 * HOUR);
-            if is_dropped { pending().await } else { Ok(()) }
-        });
-        let stopped = soon("the rollback", stopped).await;
-        let Err(Problem::Lock(Error::Overrun { path, .. })) = &stopped else { panic!("{stopped:?}") };
-        assert_eq!(path.as_str(), "/inner");
-    }
+    let stopped = outer::<Postgres, _>(locks, async |_| {
+        let _guard = locks.mutex("/inner").timeout(HOUR).acquire().await?;
+        clock.advance(2 * HOUR);
+        Ok(())
+    });
+    let stopped = soon("the rollback", stopped).await;
+    let Err(Problem::Lock(Error::Overrun { path, .. })) = &stopped else { panic!("{stopped:?}") };
+    assert_eq!(path.as_str(), "/inner");
     Ok(())
 }
 
@@ -215,35 +212,14 @@ async fn g02_a_guard_needs_read_committed_unless_it_ignores_transactions() -> Ou
         };
         assert!(!locks.mutex("/outer").transaction(body).await?);
     }
-
-    let body = async |tx: &mut MySqlConnection| {
-        // A lock that is older than the snapshot needs no check, and nor does one that has passed its check.
-        locks.mutex("/inner").until_commit(tx).await?;
-        locks.all(["/inner", "/outer"]).acquire().await?.release().await
-    };
-    Ok(locks.mutex("/outer").transaction(body).await?)
-}
-
-#[tokio::test]
-async fn g02_a_later_holder_notices_that_its_snapshot_lacks_the_commit_under_a_guard() -> Outcome {
-    let pool = MySqlPool::connect(&mariadb_url().await?).await?;
-    let locks = &patient("memory:").pool(pool.clone()).await?;
-    let hold = || outer::<MySql, _>(locks, async |_| Ok(locks.mutex("/inner").acquire().await.map(drop)?));
-    hold().await?;
-
-    let mut tx = pool.begin().await?;
-    sqlx::raw_sql("SELECT * FROM zklock_fence").execute(&mut *tx).await?;
-    hold().await?;
-
-    let error = locks.mutex("/inner").until_commit(&mut tx).await.unwrap_err();
-    assert!(error.is_retryable() && error.to_string().contains("snapshot"), "{error}");
     Ok(())
 }
 
 #[tokio::test]
 async fn g04_a_guard_is_refused_where_the_transaction_cannot_keep_it() -> Outcome {
-    let pool = PgPool::connect(&postgres_url().await?).await?;
-    let locks = &patient("memory:").pool(pool.clone()).await?;
+    let url = postgres_url().await?;
+    let pool = PgPool::connect(&url).await?;
+    let locks = &patient(&url).pool(pool.clone()).await?;
     let lock = || locks.mutex("/inner").timeout(None);
 
     outer::<Postgres, _>(locks, async |_| {

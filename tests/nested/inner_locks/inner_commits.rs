@@ -17,7 +17,7 @@ async fn charge(locks: &Locks, succeeds: bool, #[tx] _tx: &mut PgConnection) -> 
     if succeeds { Ok(()) } else { Err(Error::for_test("closed")) }
 }
 
-#[zk_lock(path = "/stock", locks = locks, wait = "0s")]
+#[zk_lock(path = "/stock", locks = locks, wait = "0s", ignore_transactions)]
 async fn reserve(locks: &Locks) -> Result<(), Error> {
     Ok(())
 }
@@ -35,8 +35,9 @@ async fn check_out_until_commit(locks: &Locks, is_charged: bool, tx: &mut PgConn
 
 #[tokio::test]
 async fn a_later_error_is_retryable_only_if_nothing_was_committed() -> Result<()> {
-    let pool = PgPool::connect(&empty::postgres().await?.0).await?;
-    let locks = &Locks::builder("memory:").pool(pool.clone()).default_timeout(None).await?;
+    let (url, _owner) = empty::postgres().await?;
+    let pool = PgPool::connect(&url).await?;
+    let locks = &patient(&url).pool(pool.clone()).await?;
     let _taken = locks.mutex("/stock").acquire().await?;
     for is_charged in [false, true] {
         let body = async |_: &mut PgConnection| check_out(locks, is_charged).await;
@@ -138,7 +139,7 @@ impl BlockedShop {
     async fn open() -> Result<Self> {
         let (url, database) = empty::postgres().await?;
         let pool = PgPool::connect(&url).await?;
-        let locks = patient("memory:").pool(pool.clone()).await?;
+        let locks = patient(&url).pool(pool.clone()).await?;
         let holder = locks.mutex("/stock").acquire().await?;
 
         let closed_pool = PgPool::connect_lazy(&url)?;
@@ -237,8 +238,8 @@ impl BlockedShop {
         let nothing = async |_: &mut PgConnection| Ok::<_, Error>(());
         match inner {
             Inner::Plain => reserve(&self.locks).await,
-            Inner::Guard => stock.acquire().await.map(drop),
-            Inner::Blocking => stock.timeout(None).run_blocking(|_| ()),
+            Inner::Guard => stock.ignore_transactions().acquire().await.map(drop),
+            Inner::Blocking => stock.ignore_transactions().timeout(None).run_blocking(|_| ()),
             Inner::Joined => self.reserve_joined(tx).await,
             Inner::JoinedClosure => stock.transaction_on::<Postgres, _, _>(tx, nothing).await,
             Inner::UntilCommit => self.reserve_until_commit(tx).await,
@@ -248,20 +249,17 @@ impl BlockedShop {
             Inner::Closed => {
                 let closed = Locks::memory();
                 closed.close().await;
-                closed.mutex("/stock").acquire().await.map(drop)
+                closed.mutex("/stock").ignore_transactions().acquire().await.map(drop)
             }
             Inner::UnreachableStore => {
-                self.unreachable.mutex("/stock").wait(Duration::from_millis(1)).acquire().await.map(drop)
+                let lock = self.unreachable.mutex("/stock").ignore_transactions();
+                lock.wait(Duration::from_millis(1)).acquire().await.map(drop)
             }
         }
     }
 
-    #[zk_lock(path = "/stock", locks = self.locks, wait = "0s", transactional(pool = outer))]
-    async fn reserve_joined(
-        &self,
-        outer: &mut PgConnection,
-        #[tx] _tx: &mut PgConnection,
-    ) -> Result<(), Error> {
+    #[zk_lock(path = "/stock", locks = self.locks, wait = "0s", transactional)]
+    async fn reserve_joined(&self, #[tx(join)] _tx: &mut PgConnection) -> Result<(), Error> {
         Ok(())
     }
 
@@ -390,8 +388,9 @@ async fn never_return(tx: &mut PgConnection) -> <fn() -> ! as Function>::Output 
 
 #[tokio::test]
 async fn the_report_of_a_batch_keeps_its_skipped_items_retryable() -> Result<()> {
-    let pool = PgPool::connect(&empty::postgres().await?.0).await?;
-    let locks = &patient("memory:").pool(pool.clone()).await?;
+    let (url, _owner) = empty::postgres().await?;
+    let pool = PgPool::connect(&url).await?;
+    let locks = &patient(&url).pool(pool.clone()).await?;
     let _holder = locks.mutex("/stock").acquire().await?;
 
     let mut tx = pool.begin().await?;

@@ -1,4 +1,4 @@
-//! What inner locks cost on MariaDB and MySQL, and what READ COMMITTED still detects at that cost.
+//! What inner locks cost on MariaDB and MySQL.
 
 use std::time::Duration;
 
@@ -35,16 +35,6 @@ async fn item(locks: &Locks, id: u64, sql: &'static str, tx: &mut MySqlConnectio
 #[zk_lock(path = "/items/{id}", locks = locks)]
 async fn hidden_item(locks: &Locks, id: u64, work: impl Future<Output = Called>) -> Called {
     work.await
-}
-
-#[zk_lock(path = "/items/{id}", locks = locks, transactional(pool = outer, unfenced))]
-async fn joined_item(
-    locks: &Locks,
-    id: u64,
-    outer: &mut MySqlConnection,
-    #[tx] tx: &mut MySqlConnection,
-) -> Called {
-    run(READ, tx).await
 }
 
 #[zk_lock(path = "/prices", locks = locks, read, until_commit = tx)]
@@ -94,7 +84,8 @@ async fn inner_locks_add_few_statements_at_read_committed() -> Outcome {
         import(locks, body).await
     };
     let empty = statements(pool, async |_| items(0..0, false).await).await?;
-    for is_hidden in [false, true] {
+    // The row of a plain lock is advanced twice.
+    for (is_hidden, first_lock, further_lock) in [(false, 14, 10), (true, 18, 13)] {
         let first = |round| 1000 * (round + 3 * u64::from(is_hidden));
         let new =
             statements(pool, async |round| items(first(round)..first(round) + 300, is_hidden).await).await?;
@@ -107,7 +98,8 @@ async fn inner_locks_add_few_statements_at_read_committed() -> Outcome {
             new - empty - 300
         );
         // Each body sends one statement itself. A lock costs the same, however many the transaction already has.
-        assert!(one <= empty + 14 && many <= one + 10 * 50 && new <= empty + 20 * 300 + 60);
+        assert!(one <= empty + first_lock && many <= one + further_lock * 50);
+        assert!(new <= empty + 20 * 300 + 60);
     }
 
     let body = async |tx: &mut MySqlConnection| price(locks, tx).await;
@@ -136,63 +128,23 @@ async fn a_new_path_takes_the_servers_identity_from_the_outer_transaction() -> O
     Ok(())
 }
 
-#[zk_lock(path = "/imports", locks = locks, permits = 4, transactional(unfenced, isolation = "repeatable read"))]
-async fn read_after(
-    locks: &Locks,
-    meanwhile: impl Future<Output = Called>,
-    #[tx] tx: &mut MySqlConnection,
-) -> Called {
-    run(READ, tx).await?;
-    meanwhile.await?;
-    item(locks, 1, READ, tx).await
-}
-
-/// While a service changes its level, its old instances depend on the fence rows that the new ones write.
-#[tokio::test]
-async fn g02_a_holder_at_read_committed_still_outdates_other_snapshots() -> Outcome {
-    let (locks, _pool) = &open(&mariadb_url().await?).await?;
-    for spelling in 0..3 {
-        let (has_snapshot, has_committed) = (tokio::sync::Notify::new(), tokio::sync::Notify::new());
-        let meanwhile = async {
-            has_snapshot.notify_one();
-            has_committed.notified().await;
-            Ok(())
-        };
-        let holder = async {
-            has_snapshot.notified().await;
-            let body = async |tx: &mut MySqlConnection| match spelling {
-                0 => item(locks, 1, READ, tx).await,
-                1 => hidden_item(locks, 1, run(READ, tx)).await,
-                _ => joined_item(locks, 1, tx).await,
-            };
-            import(locks, body).await.unwrap();
-            has_committed.notify_one();
-        };
-        let error = tokio::join!(read_after(locks, meanwhile), holder).0.unwrap_err().to_string();
-        assert!(
-            ["older than the lock", "after_connect", "`retry"].iter().all(|text| error.contains(text)),
-            "{error}"
-        );
-    }
-    Ok(())
-}
-
 /// The server applies such a change only to later transactions.
 #[tokio::test]
-async fn g02_a_body_that_changes_the_level_of_its_session_is_still_checked() -> Outcome {
-    let pool = MySqlPool::connect(&mariadb_url().await?).await?;
-    sqlx::raw_sql("CREATE TABLE settings (id int)").execute(&pool).await?;
-    let locks = &patient("memory:").pool(pool).await?;
+async fn g02_a_body_that_changes_the_level_of_its_session_is_still_refused() -> Outcome {
+    let locks = &patient("memory:").pool(MySqlPool::connect(&mariadb_url().await?).await?).await?;
     let body = async |tx: &mut MySqlConnection| {
         run("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED", tx).await?;
-        run(READ, tx).await?;
-        let other = locks.mutex("/items/1").transaction(async |_: &mut MySqlConnection| Called::Ok(()));
-        tokio::spawn(other).await.unwrap()?;
-        joined_item(locks, 1, tx).await
+        item(locks, 1, "DO 0", tx).await
     };
+
     let error = import(locks, body).await.unwrap_err();
-    assert!(error.to_string().contains("older than the lock"), "{error}");
+    assert!(error.to_string().contains("above READ COMMITTED"), "{error}");
     Ok(())
+}
+
+/// Gives the lock `/items/{id}` to a new transaction.
+async fn lock_item(locks: &Locks, id: u64) -> Called {
+    locks.transaction(async |tx: &mut MySqlConnection| item(locks, id, "DO 0", tx).await).await
 }
 
 #[tokio::test]
@@ -201,45 +153,39 @@ async fn read_committed_stops_asking_for_a_second_connection_that_hangs() -> Out
     let proxy = Proxy::start(&url).await?;
     let pool = MySqlPoolOptions::new().max_connections(1).connect(&proxy.url(&url)).await?;
     let locks = patient("memory:").pool(pool.clone()).await?;
-    // The first path always needs a second connection, for the floor row.
-    locks.mutex("/first").until_commit(&mut pool.begin().await?).await?;
     sqlx::raw_sql("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED").execute(&pool).await?;
+    // The first path always needs a second connection, for the floor row.
+    lock_item(&locks, 0).await?;
+
     let (searches, hung) = (proxy.count("READ UNCOMMITTED"), proxy.hold_request("READ UNCOMMITTED", 1));
-    for id in 0..5 {
-        let mut tx = pool.begin().await?;
-        locks.mutex(format!("/items/{id}")).until_commit(&mut tx).await?;
-        tx.commit().await?;
+    for id in 1..=5 {
+        lock_item(&locks, id).await?;
     }
     assert!(hung.has_fired(), "no call has asked for a second connection");
     assert_eq!(searches.seen(), 1);
     Ok(())
 }
 
-/// A split of a page turns the import's row locks into gap locks, which block the second connection.
+/// A gap lock of the import would block the second connection, which creates the fence rows.
 #[tokio::test]
-async fn an_import_of_joined_calls_meets_its_own_gap_lock_at_most_once() -> Outcome {
+async fn an_import_of_many_new_paths_does_not_wait_for_itself() -> Outcome {
     let server = MariaDb::start().await?;
-    let pool = MySqlPool::connect(&server.create_database("import").await?).await?;
-    let (locks, paths) = (patient("memory:").pool(pool.clone()).await?, size(250, 2500));
-    let nothing = async |_: &mut MySqlConnection| Called::Ok(());
-    let (waits, connections) =
-        (status(&pool, "Innodb_row_lock_waits").await?, status(&pool, "Connections").await?);
-    let (mut tx, start) = (pool.acquire().await?, std::time::Instant::now());
-    let mut import = sqlx::Connection::begin(&mut *tx).await?;
-    for id in 0..paths {
-        locks.mutex(format!("/items/{id}")).transaction_on(&mut import, nothing).await?;
-    }
-    import.commit().await?;
-    let waits = status(&pool, "Innodb_row_lock_waits").await? - waits;
-    let connections = status(&pool, "Connections").await? - connections;
-    println!("{paths} paths took {:.1?}, {waits} waits and {connections} new connections", start.elapsed());
-    assert!(waits <= 1 && connections <= 10, "{waits} waits and {connections} new connections");
+    let (locks, pool) = &open(&server.create_database("import").await?).await?;
+    let body = async |tx: &mut MySqlConnection| {
+        for id in 0..size(250, 2500) {
+            let lock = locks.mutex(format!("/items/{id}"));
+            lock.transaction_on(&mut *tx, async |_: &mut MySqlConnection| Called::Ok(())).await?;
+        }
+        Called::Ok(())
+    };
 
-    // The next transaction on that connection creates its row on the second connection again.
-    let mut next = sqlx::Connection::begin(&mut *tx).await?;
-    locks.mutex("/items/next").until_commit(&mut next).await?;
-    let committed = sqlx::raw_sql("SELECT 1 FROM zklock_fence WHERE path LIKE '/items/%'");
-    assert_eq!(committed.fetch_all(&pool).await?.len(), paths + 1);
+    let waits = status(pool, "Innodb_row_lock_waits").await?;
+    let connections = status(pool, "Connections").await?;
+    locks.transaction(body).await?;
+
+    let waits = status(pool, "Innodb_row_lock_waits").await? - waits;
+    let connections = status(pool, "Connections").await? - connections;
+    assert!(waits <= 1 && connections <= 10, "{waits} waits and {connections} new connections");
     Ok(())
 }
 
@@ -252,10 +198,13 @@ async fn a_transaction_in_a_full_pool_does_not_stop_the_cleanup() -> Outcome {
     locks.mutex("/old").transaction(async |_: &mut MySqlConnection| Called::Ok(())).await?;
     let age = "UPDATE zklock_fence SET updated_at = NOW() - INTERVAL 2 HOUR; SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED";
     sqlx::raw_sql(age).execute(&small).await?;
-    let mut tx = small.begin().await?;
-    for path in ["/orders/1", "/orders/2"] {
-        locks.mutex(path).until_commit(&mut tx).await?;
-    }
-    assert_eq!(soon("the cleanup", locks.clean_fence(&pool, Duration::from_hours(1))).await?, 1);
+
+    let body = async |tx: &mut MySqlConnection| {
+        for path in ["/orders/1", "/orders/2"] {
+            locks.mutex(path).until_commit(tx).await?;
+        }
+        soon("the cleanup", locks.clean_fence(&pool, Duration::from_hours(1))).await
+    };
+    assert_eq!(locks.transaction(body).await?, 1);
     Ok(())
 }

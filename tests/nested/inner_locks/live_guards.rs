@@ -14,12 +14,11 @@ use super::{on_every_store, outer, postgres_url};
 
 const SHORT_WAIT: Duration = Duration::from_millis(20);
 
-#[zk_lock(path = "/stock", locks = locks, wait = wait, transactional(pool = outer))]
+#[zk_lock(path = "/stock", locks = locks, wait = wait, transactional)]
 async fn joined(
     locks: &Locks,
     wait: Option<Duration>,
-    outer: &mut PgConnection,
-    #[tx] _tx: &mut PgConnection,
+    #[tx(join)] _tx: &mut PgConnection,
 ) -> Result<(), Error> {
     Ok(())
 }
@@ -33,13 +32,13 @@ async fn until_commit(locks: &Locks, wait: Option<Duration>, tx: &mut PgConnecti
 /// Checks that both forms of call are refused outside `Guard::run`, and enter inside it.
 async fn check_beside(guard: &Guard, locks: &Locks, tx: &mut PgConnection) -> Result<(), Error> {
     for wait in [Duration::ZERO, SHORT_WAIT].map(Some) {
-        for refused in [joined(locks, wait, tx).await, until_commit(locks, wait, tx).await] {
+        for refused in [joined(locks, wait, &mut *tx).await, until_commit(locks, wait, tx).await] {
             // A slow store may not answer within such a short wait.
             assert!(matches!(refused, Err(Error::Busy { .. } | Error::Unavailable { .. })), "{refused:?}");
         }
     }
 
-    guard.run(joined(locks, None, tx)).await??;
+    guard.run(joined(locks, None, &mut *tx)).await??;
     guard.run(until_commit(locks, None, tx)).await?
 }
 
@@ -54,7 +53,7 @@ async fn g01_a_guard_that_has_outlived_its_outer_holder_excludes_the_calls_of_th
                     lock.transaction_on::<Postgres, _, Error>(&mut *tx, async |_| acquire().await).await?
                 } else {
                     let first = acquire().await?;
-                    first.run(joined(locks, None, tx)).await??;
+                    first.run(joined(locks, None, &mut *tx)).await??;
                     first.run(acquire()).await??
                 };
 

@@ -8,22 +8,16 @@ mod guards;
 mod inner_commits;
 mod innodb_costs;
 mod live_guards;
-mod lock_timeout;
-mod lost_transaction;
 mod moved_calls;
 #[path = "../../common/read_committed.rs"]
 mod read_committed;
-mod readers;
 mod refused_calls;
 mod rules;
 mod sea_orm_hooks;
-mod serializable;
-mod shared_holders;
 mod shared_locks;
 mod stale_snapshots;
+mod takeovers;
 mod turns;
-mod unfenced_rows;
-mod waiting_room;
 
 use tempfile::TempDir;
 use zklock::{
@@ -57,12 +51,8 @@ async fn unnamed(locks: &Locks) -> Called {
     Ok(())
 }
 
-#[zk_lock(path = "/inner", locks = locks, transactional(pool = outer))]
-async fn joined<DB: Database>(
-    locks: &Locks,
-    outer: &mut Transaction<'_, DB>,
-    #[tx] _tx: &mut Transaction<'_, DB>,
-) -> Called {
+#[zk_lock(path = "/inner", locks = locks, transactional)]
+async fn joined<DB: Database>(locks: &Locks, #[tx(join)] _tx: &mut Transaction<'_, DB>) -> Called {
     Ok(())
 }
 

@@ -12,7 +12,7 @@ use zklock::{
     sqlx::{self, AssertSqlSafe, MySqlConnection, MySqlPool},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, PATIENCE, Problem, patient, soon, with_long_limits};
+use zklock_fixtures::{Outcome, PATIENCE, Problem, patient, queued, soon, with_long_limits};
 use zklock_testkit::{Proxy, Request};
 
 use super::{Called, mariadb_url, read_committed, unnamed};
@@ -125,11 +125,9 @@ async fn g12_an_inner_call_that_loses_its_lock_reports_an_earlier_fee() -> Outco
     Ok(())
 }
 
-/// zklock writes the fence row of a lock that names no connection just before COMMIT. `Fenced` would wrongly tell
-/// the caller that the body has not run.
 #[tokio::test]
-async fn g02_a_token_that_is_refused_just_before_commit_commits_no_order() -> Outcome {
-    for (assignment, kind) in [(NEWER_HOLDER, "not committed"), (OTHER_STORE, "foreign fence")] {
+async fn g02_a_plain_lock_with_a_refused_token_commits_no_order() -> Outcome {
+    for (assignment, kind) in [(NEWER_HOLDER, "fenced"), (OTHER_STORE, "config")] {
         let shop = open().await?;
         change_inner_row(&shop, assignment).await?;
         check(&shop, kind, async || unnamed(&shop.locks).await).await?;
@@ -146,8 +144,12 @@ struct RepeatedOrder {
 }
 
 impl RepeatedOrder {
-    fn pool(&self) -> &MySqlPool {
-        if self.is_repeat.load(Ordering::SeqCst) { &self.shop.pool } else { &self.behind_proxy }
+    /// Takes the lock between the two attempts, and lets the second one bypass the proxy.
+    async fn reroute(&self) -> Outcome {
+        queued(&self.shop.locks, "/orders", 1).await?;
+        let between = self.shop.locks.mutex("/orders").acquire().await?;
+        self.behind_proxy.set_connect_options(self.shop.options());
+        Ok(between.release().await?)
     }
 
     #[zk_lock(
@@ -155,13 +157,14 @@ impl RepeatedOrder {
         once(name = "place"),
         retry = 1,
         locks = self.shop.locks,
-        transactional(pool = self.pool())
+        transactional(pool = self.behind_proxy)
     )]
     async fn place(&self, #[tx] _tx: &mut MySqlConnection) -> anyhow::Result<()> {
         if self.is_repeat.swap(true, Ordering::SeqCst) {
             charge_fee(&self.shop).await?;
             unnamed(&self.shop.locks).await?;
         } else {
+            queued(&self.shop.locks, "/orders", 2).await.unwrap();
             self.proxy.drop_request(Request::Commit, 1);
             self.proxy.refuse();
         }
@@ -179,7 +182,10 @@ async fn g12_an_unknown_outcome_invites_no_repeat_after_a_later_attempt_has_char
     let behind_proxy = MySqlPool::connect(&proxy.url(&shop.url)).await?;
     let order = RepeatedOrder { shop, proxy, behind_proxy, is_repeat: AtomicBool::new(false) };
 
-    let error = soon("the order", order.place()).await.unwrap_err();
+    let (placed, rerouted) = soon("the order", async { tokio::join!(order.place(), order.reroute()) }).await;
+    rerouted?;
+
+    let error = placed.unwrap_err();
     assert_eq!(order.shop.count("fees").await?, 1, "{error}");
     assert!(may_have_committed(&*error) && !is_retryable(&*error), "{error}");
     Ok(())

@@ -1,13 +1,14 @@
-//! The three rules for inner locks, on PostgreSQL and MariaDB.
+//! The two rules for inner locks, on PostgreSQL and MariaDB. Such a lock lasts until its transaction ends, and it
+//! needs READ COMMITTED unless its path was held at BEGIN.
 
 use std::future::ready;
 
 use zklock::{
-    Error, Locks,
+    Error, Locks, TestTransaction,
     sqlx::{self, Executor, MySqlConnection, MySqlPool, PgConnection, PgPool, Transaction},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, PATIENCE, Problem, patient, soon};
+use zklock_fixtures::{Outcome, PATIENCE, Problem, log, patient, soon};
 use zklock_testkit::wait_until;
 
 use super::{Called, kept, mariadb_url, postgres_url};
@@ -30,14 +31,17 @@ enum Spelling {
     Unnamed,
     /// `until_commit` names an `impl Executor`, on which zklock can send nothing.
     Opaque,
+    Guard,
     Released,
 }
 
-use Spelling::{Joined, JoinedUnfenced, Opaque, Permit, Reader, Released, Unnamed, UntilCommit};
+use Spelling::{Guard, Joined, JoinedUnfenced, Opaque, Permit, Reader, Released, Unnamed, UntilCommit};
 
 const NAMED: [Spelling; 5] = [Joined, JoinedUnfenced, UntilCommit, Reader, Permit];
 
-#[zk_lock(path = "/inner", locks = locks, until_commit = false)]
+const UNNAMED: [Spelling; 3] = [Unnamed, Opaque, Guard];
+
+#[zk_lock(path = "/inner", locks = locks, ignore_transactions)]
 async fn released(locks: &Locks) -> Called {
     Ok(())
 }
@@ -52,10 +56,8 @@ async fn is_held(locks: &Locks) -> Called<bool> {
 }
 
 #[track_caller]
-fn assert_fails(result: Called, is_retryable: bool, texts: &[&str]) {
-    let Err(Problem::Lock(error)) = result else { panic!("{texts:?}: {result:?}") };
-    assert_eq!(error.is_retryable(), is_retryable, "{error}");
-    assert_eq!(matches!(error, Error::Config { .. }), !is_retryable, "{error}");
+fn assert_refused(result: Called, texts: &[&str]) {
+    let Err(Problem::Lock(error @ Error::Config { .. })) = result else { panic!("{texts:?}: {result:?}") };
     assert!(texts.iter().all(|text| error.to_string().contains(text)), "{error}");
 }
 
@@ -64,13 +66,13 @@ macro_rules! rule_tests {
         mod $module {
             use super::*;
 
-            #[zk_lock(path = "/inner", locks = locks, transactional(pool = outer))]
-            async fn joined(locks: &Locks, outer: &mut $connection, #[tx] _tx: &mut $connection) -> Called {
+            #[zk_lock(path = "/inner", locks = locks, transactional)]
+            async fn joined(locks: &Locks, #[tx(join)] _tx: &mut $connection) -> Called {
                 Ok(())
             }
 
-            #[zk_lock(path = "/inner", locks = locks, transactional(pool = outer, unfenced))]
-            async fn unfenced(locks: &Locks, outer: &mut $connection, #[tx] _tx: &mut $connection) -> Called {
+            #[zk_lock(path = "/inner", locks = locks, transactional(unfenced))]
+            async fn unfenced(locks: &Locks, #[tx(join)] _tx: &mut $connection) -> Called {
                 Ok(())
             }
 
@@ -103,11 +105,12 @@ macro_rules! rule_tests {
                     Permit => Box::pin(permit(locks, tx)).await,
                     Unnamed => Box::pin(kept(locks, "inner", ready(Ok(())))).await,
                     Opaque => Box::pin(opaque(locks, tx)).await,
+                    Guard => Ok(Box::pin(locks.mutex("/inner").acquire()).await?.release().await?),
                     Released => Box::pin(released(locks)).await,
                 }
             }
 
-            /// Returns locks whose pool runs at `level`. All of them share one lock store.
+            /// Returns locks whose pool runs at `level`. The database stores the locks.
             async fn open(url: &str, level: Level) -> Outcome<(Locks, $pool)> {
                 let statement = match level {
                     Level::ReadCommitted => concat!($set_level, " READ COMMITTED"),
@@ -119,25 +122,13 @@ macro_rules! rule_tests {
                         Box::pin(async move { sqlx::raw_sql(statement).execute(connection).await.map(drop) })
                     });
                 let pool = options.connect(url).await?;
-                sqlx::raw_sql("CREATE TABLE IF NOT EXISTS settings (id int)").execute(&pool).await?;
                 Ok((patient(url).pool(pool.clone()).await?, pool))
-            }
-
-            /// Commits a transaction whose inner lock has this `spelling`, outside the caller's chain.
-            async fn commit_holder(locks: &Locks, spelling: Spelling) -> Called {
-                let locks = locks.clone();
-                let holder = move || async move {
-                    let body = async |tx: &mut $connection| call(spelling, &locks, tx).await;
-                    locks.mutex("/holder").transaction(body).await
-                };
-                let runtime = tokio::runtime::Handle::current();
-                tokio::task::spawn_blocking(move || runtime.block_on(holder())).await.unwrap()
             }
 
             #[tokio::test]
             async fn g04_an_inner_lock_lasts_until_the_commit_unless_it_opts_out() -> Outcome {
                 let (locks, _pool) = &open(&$url().await?, Level::ReadCommitted).await?;
-                for spelling in NAMED.into_iter().chain([Unnamed, Opaque, Released]) {
+                for spelling in NAMED.into_iter().chain(UNNAMED).chain([Released]) {
                     let body = async |tx: &mut $connection| {
                         call(spelling, locks, tx).await?;
                         if spelling == Released {
@@ -157,125 +148,119 @@ macro_rules! rule_tests {
                 Ok(())
             }
 
+            /// The locks have no `wait`, so a call that joined the queue behind the holder would never return.
             #[tokio::test]
-            async fn an_uncontended_lock_that_names_its_connection_works_at_every_level() -> Outcome {
-                for level in [Level::ReadCommitted, Level::RepeatableRead, Level::Serializable] {
-                    for spelling in NAMED {
-                        let (locks, _pool) = &open(&$url().await?, level).await?;
-                        // The path has no fence row in the first round.
-                        for _ in 0..2 {
-                            let body = async |tx: &mut $connection| {
-                                sqlx::raw_sql("SELECT * FROM settings").execute(&mut *tx).await?;
-                                call(spelling, locks, tx).await?;
-                                call(spelling, locks, tx).await
-                            };
-                            let result = locks.mutex("/outer").transaction(body).await;
-                            assert!(result.is_ok(), "{level:?}, {spelling:?}: {result:?}");
-                        }
-                        locks.close().await;
-                    }
-                }
-                Ok(())
-            }
-
-            #[tokio::test]
-            async fn g02_an_outdated_snapshot_fails_a_lock_that_names_its_connection() -> Outcome {
-                let url = $url().await?;
-                let (other, _pool) = &open(&url, Level::ReadCommitted).await?;
-                // At SERIALIZABLE, each read of InnoDB sees the latest commit.
-                let is_postgres = url.starts_with("postgres");
-                let levels =
-                    [Level::RepeatableRead].into_iter().chain(is_postgres.then_some(Level::Serializable));
-
-                for level in levels {
-                    let (locks, _pool) = &open(&url, level).await?;
-                    for holder in [Unnamed, JoinedUnfenced, Permit, UntilCommit] {
-                        for spelling in NAMED {
-                            let body = async |tx: &mut $connection| {
-                                sqlx::raw_sql("SELECT * FROM settings").execute(&mut *tx).await?;
-                                commit_holder(other, holder).await?;
-                                // The first refusal must not hide the old snapshot from the next call.
-                                assert_fails(
-                                    call(spelling, locks, tx).await,
-                                    true,
-                                    &["READ COMMITTED", "`retry"],
-                                );
-                                call(spelling, locks, tx).await
-                            };
-                            let result = locks.mutex("/outer").transaction(body).await;
-                            assert_fails(result, true, &["READ COMMITTED", "`retry"]);
-                        }
-                    }
-                }
-                Ok(())
-            }
-
-            #[tokio::test]
-            async fn g02_a_lock_that_names_no_connection_needs_read_committed() -> Outcome {
+            async fn g02_a_lock_above_read_committed_is_refused_before_it_queues() -> Outcome {
                 for level in [Level::RepeatableRead, Level::Serializable] {
                     let (locks, _pool) = &open(&$url().await?, level).await?;
                     let body = async |tx: &mut $connection| {
-                        for spelling in [Unnamed, Opaque] {
-                            let cures = ["READ COMMITTED", "`until_commit = tx`", "`until_commit = false`"];
-                            assert_fails(call(spelling, locks, tx).await, false, &cures);
+                        for spelling in NAMED {
+                            assert_refused(call(spelling, locks, tx).await, &["above READ COMMITTED"]);
                         }
-                        call(Released, locks, tx).await?;
-
-                        // A call that re-enters a lock needs no check of its own.
-                        kept(locks, "outer", ready(Ok(()))).await?;
-                        call(UntilCommit, locks, tx).await?;
-                        call(Unnamed, locks, tx).await
+                        for spelling in UNNAMED {
+                            let texts = ["above READ COMMITTED", "`ignore_transactions`"];
+                            assert_refused(call(spelling, locks, tx).await, &texts);
+                        }
+                        Called::Ok(())
                     };
+
+                    let holder = locks.mutex("/inner").acquire().await?;
+                    soon("the refusals", locks.mutex("/outer").transaction(body)).await?;
+                    soon("the refusals without a lock", locks.transaction(body)).await?;
+
+                    holder.release().await?;
                     locks.mutex("/outer").transaction(body).await?;
+                    locks.transaction(async |tx: &mut $connection| call(Released, locks, tx).await).await?;
                 }
                 Ok(())
             }
 
             #[tokio::test]
-            async fn g02_a_kept_lock_does_not_commit_after_another_write_to_its_row() -> Outcome {
-                let (locks, pool) = &open(&$url().await?, Level::ReadCommitted).await?;
-                commit_holder(locks, Joined).await?;
-
-                // Each statement stands in for a holder that has lost its lock without noticing.
-                let statements = [
-                    "UPDATE zklock_fence SET writer = 'first' WHERE path = '/inner'",
-                    "UPDATE zklock_fence SET writer = 'second' WHERE path = '/inner'",
-                ];
-                for (spelling, statement) in [Unnamed, JoinedUnfenced].into_iter().zip(statements) {
+            async fn a_path_that_was_held_at_begin_works_at_every_level() -> Outcome {
+                for level in [Level::ReadCommitted, Level::RepeatableRead, Level::Serializable] {
+                    let (locks, _pool) = &open(&$url().await?, level).await?;
                     let body = async |tx: &mut $connection| {
-                        call(spelling, locks, tx).await?;
-                        sqlx::raw_sql("INSERT INTO settings VALUES (1)").execute(tx).await?;
-                        Ok(sqlx::raw_sql(statement).execute(pool).await.map(drop)?)
+                        for spelling in [Joined, JoinedUnfenced, UntilCommit].into_iter().chain(UNNAMED) {
+                            call(spelling, locks, tx).await?;
+                        }
+                        Called::Ok(())
                     };
-                    assert_fails(locks.mutex("/outer").transaction(body).await, true, &["since its grant"]);
-                }
 
-                let mut open_writer = pool.begin().await?;
+                    log::checked(locks.all(["/inner", "/outer"]).transaction(body)).await?;
+                    log::checked(kept(locks, "inner", locks.transaction(body))).await?;
+                }
+                Ok(())
+            }
+
+            #[zk_lock(path = "/outer", locks = locks, transactional(isolation = "read committed"))]
+            async fn at_read_committed(locks: &Locks, #[tx(join)] tx: &mut $connection) -> Called {
+                call(Joined, locks, tx).await
+            }
+
+            #[zk_lock(path = "/outer", locks = locks, transactional(isolation = "serializable"))]
+            async fn at_serializable(locks: &Locks, #[tx(join)] tx: &mut $connection) -> Called {
+                call(Joined, locks, tx).await
+            }
+
+            #[tokio::test]
+            async fn a_function_with_isolation_joins_only_a_transaction_of_that_level() -> Outcome {
+                let (locks, _pool) = &open(&$url().await?, Level::ReadCommitted).await?;
                 let body = async |tx: &mut $connection| {
-                    call(Unnamed, locks, tx).await?;
-                    Ok(sqlx::raw_sql(statements[0]).execute(&mut *open_writer).await.map(drop)?)
+                    assert_refused(
+                        at_serializable(locks, &mut *tx).await,
+                        &["SERIALIZABLE", "READ COMMITTED"],
+                    );
+                    at_read_committed(locks, tx).await
                 };
-                assert_fails(locks.mutex("/outer").transaction(body).await, true, &["since its grant"]);
-                assert!(sqlx::raw_sql("SELECT * FROM settings").fetch_all(pool).await?.is_empty());
+                log::checked(locks.transaction(body)).await?;
+
+                let (locks, _pool) = &open(&$url().await?, Level::Serializable).await?;
+                let body = async |tx: &mut $connection| {
+                    assert_refused(
+                        at_read_committed(locks, &mut *tx).await,
+                        &["SERIALIZABLE", "READ COMMITTED"],
+                    );
+                    at_serializable(locks, tx).await
+                };
+                Ok(log::checked(locks.all(["/inner", "/outer"]).transaction(body)).await?)
+            }
+
+            #[tokio::test]
+            async fn the_outermost_call_in_a_test_transaction_has_the_level_of_production() -> Outcome {
+                for level in [Level::ReadCommitted, Level::RepeatableRead] {
+                    let (_, pool) = &open(&$url().await?, level).await?;
+                    let test = TestTransaction::begin(pool).await?;
+                    let locks = &patient("memory:").pool(pool.clone()).test_transaction(&test).await?;
+
+                    at_read_committed(locks, pool).await?;
+                    at_read_committed(locks, &mut *test.connection().await).await?;
+                    assert_refused(at_serializable(locks, pool).await, &["above READ COMMITTED"]);
+
+                    let result =
+                        locks.transaction(async |tx: &mut $connection| call(Joined, locks, tx).await).await;
+                    assert_eq!(result.is_ok(), level == Level::ReadCommitted, "{result:?}");
+                }
                 Ok(())
             }
 
             #[tokio::test]
-            async fn g04_a_lock_that_zklock_cannot_keep_is_refused() -> Outcome {
-                let (locks, pool) = &open(&$url().await?, Level::ReadCommitted).await?;
-                let mut own: Transaction<'_, $database> = pool.begin().await?;
-                for spelling in [Reader, Permit, Opaque] {
-                    assert_fails(call(spelling, locks, &mut own).await, false, &["`transactional`"]);
-                }
+            async fn g04_a_lock_that_the_applications_transaction_cannot_keep_is_refused() -> Outcome {
+                let url = $url().await?;
+                let (locks, pool) = &open(&url, Level::ReadCommitted).await?;
+                let in_memory = &patient("memory:").pool(pool.clone()).await?;
+                let texts = ["that the application began", "`#[zklock::transactional]`"];
 
-                let body = async |tx: &mut $connection| {
-                    assert_fails(call(Unnamed, locks, tx).await, false, &["zklock did not begin"]);
-                    call(Released, locks, tx).await?;
-                    kept(locks, "joined", ready(Ok(()))).await
-                };
-                locks.mutex("/joined").transaction_on(&mut own, body).await?;
-                own.commit().await?;
-                Ok(())
+                let mut own: Transaction<'_, $database> = pool.begin().await?;
+                for spelling in NAMED {
+                    assert_refused(call(spelling, in_memory, &mut own).await, &texts);
+
+                    let is_taken_over = url.starts_with("postgres") && !matches!(spelling, Reader | Permit);
+                    if !is_taken_over {
+                        assert_refused(call(spelling, locks, &mut own).await, &texts);
+                    }
+                }
+                assert_refused(call(Opaque, locks, &mut own).await, &["`transactional`"]);
+                Ok(own.commit().await?)
             }
         }
     };
@@ -298,11 +283,30 @@ rule_tests!(
     "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL"
 );
 
+#[tokio::test]
+async fn g04_a_plain_lock_is_refused_inside_a_call_in_the_applications_transaction() -> Outcome {
+    let url = postgres_url().await?;
+    let pool = PgPool::connect(&url).await?;
+    let locks = &patient(&url).pool(pool.clone()).await?;
+
+    let body = async |_: &mut PgConnection| {
+        assert_refused(
+            kept(locks, "inner", ready(Ok(()))).await,
+            &["zklock did not begin", "`ignore_transactions`"],
+        );
+        released(locks).await?;
+        kept(locks, "joined", ready(Ok(()))).await
+    };
+    let mut own = pool.begin().await?;
+    locks.mutex("/joined").transaction_on(&mut own, body).await?;
+    Ok(own.commit().await?)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn g04_a_blocking_function_is_refused_inside_a_transaction() -> Outcome {
     let locks = &patient("memory:").pool(PgPool::connect(&postgres_url().await?).await?).await?;
     let body = async |_: &mut PgConnection| tokio::task::block_in_place(|| blocking(locks));
-    assert_fails(locks.mutex("/outer").transaction(body).await, false, &["`until_commit = false`"]);
+    assert_refused(locks.mutex("/outer").transaction(body).await, &["`ignore_transactions`"]);
     Ok(())
 }
 

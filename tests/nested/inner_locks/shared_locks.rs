@@ -4,12 +4,16 @@ use futures_util::future::try_join_all;
 use tokio::sync::Barrier;
 use zklock::{
     Locks,
-    sqlx::{self, MySqlConnection, MySqlPool, PgConnection, PgPool, postgres::PgPoolOptions},
+    sqlx::{
+        self, MySqlConnection, MySqlPool, PgConnection, PgPool,
+        postgres::{PgConnectOptions, PgPoolOptions},
+    },
     zk_lock,
 };
 use zklock_fixtures::{Outcome, SOON, patient, soon, until};
+use zklock_testkit::{PgBouncer, Postgres};
 
-use super::{Called, mariadb_url, postgres_url};
+use super::{Called, mariadb_url, postgres_url, read_committed};
 
 #[zk_lock(path = "/products/{id}", locks = locks, read, transactional(unfenced))]
 async fn show(locks: &Locks, id: usize, #[tx] _tx: &mut PgConnection) -> Called {
@@ -58,25 +62,40 @@ async fn g10_a_holder_without_a_connection_gives_way_to_waiters_in_another_proce
 #[tokio::test]
 async fn a_reader_works_on_a_read_only_connection() -> Outcome {
     let url = postgres_url().await?;
-    sqlx::raw_sql(zklock::fence_table_sql::<sqlx::Postgres>()).execute(&PgPool::connect(&url).await?).await?;
-    let options =
-        url.parse::<sqlx::postgres::PgConnectOptions>()?.options([("default_transaction_read_only", "on")]);
-    Ok(show(&patient("memory:").pool(PgPool::connect_with(options).await?).await?, 1).await?)
+    let options = url.parse::<PgConnectOptions>()?.options([("default_transaction_read_only", "on")]);
+    let locks = &patient("memory:").pool(PgPool::connect_with(options).await?).await?;
+    show(locks, 1).await?;
+
+    // A read-only transaction commits no write, so even an exclusive lock needs no fence row there.
+    let body = async |tx: &mut PgConnection| {
+        locks.read("/prices").until_commit(tx).await?;
+        locks.mutex("/cache").acquire().await?.release().await
+    };
+    Ok(locks.transaction(body).await?)
 }
 
-#[zk_lock(path = "/imports", locks = locks, permits = 2, transactional(unfenced))]
-async fn import(locks: &Locks, name: &str, #[tx] tx: &mut MySqlConnection) -> Called {
-    sqlx::raw_sql("SELECT * FROM settings").execute(&mut *tx).await?;
-    credit(locks, name, tx).await
+/// The pooler has one server connection, so a second connection would wait for the reader's own transaction.
+#[tokio::test]
+async fn shared_inner_locks_write_nothing_and_need_no_second_connection() -> Outcome {
+    let pooler = PgBouncer::start(Postgres::shared().await?, 1).await?;
+    let options = postgres_url().await?.parse::<PgConnectOptions>()?;
+    let options = options.port(pooler.port()).statement_cache_capacity(0);
+    let locks = &patient("memory:").pool(PgPool::connect_with(options).await?).await?;
+
+    let body = async |tx: &mut PgConnection| {
+        for lock in [locks.read("/prices"), locks.semaphore("/renderer", 2)] {
+            lock.clone().acquire().await?.release().await?;
+            lock.until_commit(tx).await?;
+        }
+        let has_written = "SELECT 1 WHERE txid_current_if_assigned() IS NOT NULL";
+        Called::Ok(sqlx::raw_sql(has_written).fetch_all(tx).await?)
+    };
+    assert!(soon("the transaction", locks.transaction(body)).await?.is_empty());
+    Ok(())
 }
 
-#[zk_lock(path = "/credits/{name}", locks = locks, transactional(pool = outer, unfenced))]
-async fn credit(
-    locks: &Locks,
-    name: &str,
-    outer: &mut MySqlConnection,
-    #[tx] tx: &mut MySqlConnection,
-) -> Called {
+#[zk_lock(path = "/credits/{name}", locks = locks, transactional(unfenced))]
+async fn credit(locks: &Locks, name: &str, #[tx(join)] tx: &mut MySqlConnection) -> Called {
     Ok(sqlx::raw_sql("SELECT * FROM settings").execute(tx).await.map(drop)?)
 }
 
@@ -84,10 +103,11 @@ async fn credit(
 async fn an_inner_lock_of_an_unfenced_call_needs_the_fence_table() -> Outcome {
     for migrates in [true, false] {
         let pool = MySqlPool::connect(&mariadb_url().await?).await?;
-        sqlx::raw_sql("CREATE TABLE settings (id int)").execute(&pool).await?;
         let locks = patient("memory:").migrate(migrates).pool(pool).await?;
 
-        let result = import(&locks, "account").await;
+        let body =
+            async |tx: &mut MySqlConnection| Ok(locks.mutex("/account").until_commit(tx).await.map(drop)?);
+        let result = unfenced(&locks, body).await;
         let is_refused = format!("{result:?}").contains("`zklock_fence` is missing");
         assert!(if migrates { result.is_ok() } else { is_refused }, "{result:?}");
     }
@@ -102,7 +122,7 @@ async fn quote(locks: &Locks, tx: &mut MySqlConnection) -> Called {
 
 #[tokio::test]
 async fn an_inner_reader_of_a_path_without_a_fence_row_blocks_no_neighbour() -> Outcome {
-    let locks = patient("memory:").pool(MySqlPool::connect(&mariadb_url().await?).await?).await?;
+    let locks = patient("memory:").pool(read_committed::connect(&mariadb_url().await?).await?).await?;
     let body = async |tx: &mut MySqlConnection| {
         quote(&locks, tx).await?;
         let neighbour = locks.mutex("/prices/2").transaction(async |_: &mut MySqlConnection| Called::Ok(()));

@@ -79,7 +79,7 @@ async fn g10_the_wait_for_a_turn_is_limited_and_checked_for_deadlocks() -> Outco
     .await
 }
 
-#[zk_lock(path = "/customers/{id}", locks = locks, until_commit = false)]
+#[zk_lock(path = "/customers/{id}", locks = locks, ignore_transactions)]
 async fn ship(locks: &Locks, id: u32, inside: &Cell<u32>) -> Called {
     kept(locks, "shipping", visit(inside, 1)).await
 }

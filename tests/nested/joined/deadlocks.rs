@@ -12,15 +12,15 @@ use zklock_fixtures::{
 
 use super::{Connection, Shop};
 
-#[zk_lock(path = "/kept", timeout = "60s", locks = shop.locks, transactional(pool = outer))]
-async fn join(shop: &Shop, outer: &mut Connection, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+#[zk_lock(path = "/kept", timeout = "60s", locks = shop.locks, transactional)]
+async fn join(shop: &Shop, #[tx(join)] tx: &mut Connection) -> Result<(), Problem> {
     insert(tx, 1).await?;
     Ok(())
 }
 
 /// Joins its transaction under `/kept`, so that lock stays held after its guard is dropped. Then it
 /// waits for `/other`, whose holder is waiting for `/kept`.
-#[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
+#[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional(isolation = "read committed"))]
 async fn join_and_wait(
     shop: &Shop,
     joined: oneshot::Sender<()>,

@@ -7,38 +7,36 @@ use std::{
 };
 
 use tokio::sync::oneshot;
-use zklock::{Error, Guard, HoldPhase, Locks, LostReason, zk_lock};
+use zklock::{Error, Guard, Locks, LostReason, sqlx, zk_lock};
 use zklock_fixtures::{
-    DropAt, Outcome, Problem, TryUntilAnswered, poll_times, queued,
+    DropAt, Outcome, Problem, TryUntilAnswered, are_locks_in_database, log, poll_times, queued,
     shop::{Then, insert_by, writer},
-    soon, until,
+    soon,
 };
 
 use super::{
-    Connection, Shop, WRITES_SIDE_BY_SIDE, create, pool,
+    Connection, Database, Shop, WRITES_SIDE_BY_SIDE, create, pool,
     writers::{open, open_on, open_with, store},
 };
 
-#[zk_lock(path = "/goods/{id}", timeout = "60s", locks = shop.locks, transactional(pool = outer))]
+#[zk_lock(path = "/goods/{id}", timeout = "60s", locks = shop.locks, transactional)]
 pub(super) async fn take(
     shop: &Shop,
-    outer: &mut Connection,
+    #[tx(join)] tx: &mut Connection,
     id: i64,
     order: i64,
-    #[tx] tx: &mut Connection,
     #[guard] guard: &Guard,
 ) -> Result<String, Problem> {
     insert_by(tx, order, id).await?;
     Ok(guard.fencing_token().to_string())
 }
 
-#[zk_lock(path = "/goods/{id}", timeout = "60s", locks = shop.locks, transactional(pool = outer, unfenced))]
+#[zk_lock(path = "/goods/{id}", timeout = "60s", locks = shop.locks, transactional(unfenced))]
 async fn take_unfenced(
     shop: &Shop,
-    outer: &mut Connection,
+    #[tx(join)] tx: &mut Connection,
     id: i64,
     order: i64,
-    #[tx] tx: &mut Connection,
 ) -> Result<(), Problem> {
     insert_by(tx, order, id).await?;
     Ok(())
@@ -46,8 +44,8 @@ async fn take_unfenced(
 
 #[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
 async fn take_twice(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Problem> {
-    let first = take(shop, tx, 1, 1).await?;
-    take(shop, tx, 2, 2).await?;
+    let first = take(shop, &mut *tx, 1, 1).await?;
+    take(shop, &mut *tx, 2, 2).await?;
     assert_eq!(take(shop, tx, 1, 3).await?, first, "it is the same grant");
     Ok(())
 }
@@ -57,20 +55,19 @@ async fn take_twice(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Proble
 #[tokio::test]
 async fn g10_a_path_may_be_joined_twice() -> Outcome {
     let shop = open(1).await?;
-    soon("a call that does not wait for itself", take_twice(&shop)).await?;
+    soon("a call that does not wait for itself", log::checked(take_twice(&shop))).await?;
     for order in [1, 3] {
         assert_eq!(shop.writer(order).await?, Some(1));
     }
     free(&shop).await
 }
 
-#[zk_lock(path = ["/goods/{one}", "/goods/{other}"], timeout = "60s", locks = shop.locks, transactional(pool = outer))]
+#[zk_lock(path = ["/goods/{one}", "/goods/{other}"], timeout = "60s", locks = shop.locks, transactional)]
 async fn take_both(
     shop: &Shop,
-    outer: &mut Connection,
+    #[tx(join)] tx: &mut Connection,
     one: i64,
     other: i64,
-    #[tx] tx: &mut Connection,
 ) -> Result<(), Problem> {
     insert_by(tx, one, other).await?;
     Ok(())
@@ -78,19 +75,19 @@ async fn take_both(
 
 #[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
 async fn take_both_and_one(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Problem> {
-    take_both(shop, tx, 2, 1).await?;
+    take_both(shop, &mut *tx, 2, 1).await?;
     for path in ["/goods/1", "/goods/2"] {
         let tried = tokio::spawn(shop.locks.mutex(path).ignore_transactions().try_until_answered());
         assert!(matches!(tried.await, Ok(Ok(None))), "{path} is free before the outer transaction has ended");
     }
-    take(shop, tx, 1, 3).await?;
+    take(shop, &mut *tx, 1, 3).await?;
     take_both(shop, tx, 1, 2).await
 }
 
 #[tokio::test]
 async fn g04_all_paths_of_a_joined_call_are_held_until_the_commit() -> Outcome {
     let shop = open(1).await?;
-    soon("a call that does not wait for itself", take_both_and_one(&shop)).await?;
+    soon("a call that does not wait for itself", log::checked(take_both_and_one(&shop))).await?;
     for (order, by) in [(1, 2), (2, 1), (3, 1)] {
         assert_eq!(shop.writer(order).await?, Some(by));
     }
@@ -157,7 +154,7 @@ pub(super) async fn assert_locked(shop: &Shop) {
 #[tokio::test]
 async fn g04_a_joined_lock_is_kept_after_its_guard_is_dropped() -> Outcome {
     let shop = open(1).await?;
-    soon("a call", take_under_a_guard(&shop)).await?;
+    soon("a call", log::checked(take_under_a_guard(&shop))).await?;
     assert_eq!(shop.writer(1).await?, Some(1));
     free(&shop).await
 }
@@ -166,7 +163,7 @@ async fn g04_a_joined_lock_is_kept_after_its_guard_is_dropped() -> Outcome {
 /// Returns whether the call had completed.
 #[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
 async fn take_and_drop(shop: &Shop, steps: usize, #[tx] tx: &mut Connection) -> Result<bool, Problem> {
-    let finished = poll_times(steps, DropAt::Once, take(shop, tx, 1, 1)).await.is_some();
+    let finished = poll_times(steps, DropAt::Once, take(shop, &mut *tx, 1, 1)).await.is_some();
     let left = writer(tx, 1).await?;
     if left.is_some() {
         assert_locked(shop).await;
@@ -186,14 +183,14 @@ async fn g04_a_joined_lock_is_kept_after_its_call_is_dropped() -> Outcome {
         free(&shop).await?;
         // Each round gets a new `Locks` and no fence rows, so that its call is a first call.
         soon("closing", shop.locks.close()).await;
-        zklock::sqlx::raw_sql("DELETE FROM zklock_fence; DROP TABLE orders").execute(&shop.pool).await?;
+        sqlx::raw_sql("DELETE FROM zklock_fence; DROP TABLE orders").execute(&shop.pool).await?;
         steps += 1;
     }
     Ok(())
 }
 
 /// Holds `/other` until `go_on` fires.
-#[zk_lock(path = "/other", timeout = "60s", locks = shop.locks, until_commit = false)]
+#[zk_lock(path = "/other", timeout = "60s", locks = shop.locks, ignore_transactions)]
 async fn wait_elsewhere(shop: Arc<Shop>, go_on: oneshot::Receiver<()>) -> Result<(), Problem> {
     let _ = go_on.await;
     Ok(())
@@ -252,7 +249,7 @@ async fn take_and_go_on(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Pr
     tokio::time::sleep(5 * GRACE).await;
     assert_locked(shop).await;
     let guard = shop.locks.mutex("/goods/1").acquire().await?;
-    guard.run(take(shop, tx, 1, 3)).await??;
+    guard.run(take(shop, &mut *tx, 1, 3)).await??;
     // `release` must not wait for the commit, because the commit is waiting for this body.
     guard.release().await?;
     assert_eq!(take(shop, tx, 1, 5).await?, first, "it is still the same grant");
@@ -278,7 +275,7 @@ async fn g04_releasing_a_joined_lock_does_not_end_the_outer_transaction() -> Out
     for grace in [GRACE, Duration::ZERO] {
         let options = create().await?;
         let shop = open_with(options.clone(), pool(options, 2), grace).await?;
-        soon("a call", take_and_go_on(&shop)).await?;
+        soon("a call", log::checked(take_and_go_on(&shop))).await?;
         for order in 1..=if WRITES_SIDE_BY_SIDE { 4 } else { 3 } {
             assert_eq!(shop.writer(order).await?, Some(1));
         }
@@ -319,8 +316,8 @@ async fn g13_close_does_not_wait_for_a_joined_lock_of_a_blocking_body() -> Outco
     soon("a clean pool", shop.pool_is_usable()).await
 }
 
-#[zk_lock(path = "/goods/1", timeout = "60s", locks = locks, transactional(pool = outer))]
-async fn take_by(locks: &Locks, outer: &mut Connection, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+#[zk_lock(path = "/goods/1", timeout = "60s", locks = locks, transactional)]
+async fn take_by(locks: &Locks, #[tx(join)] tx: &mut Connection) -> Result<(), Problem> {
     Ok(insert_by(tx, 1, 1).await?)
 }
 
@@ -359,74 +356,31 @@ async fn g13_close_does_not_wait_for_an_outer_body_of_another_handle() -> Outcom
     assert!(!call.is_finished());
     drop(go_on);
     let result = soon("the call", call).await?;
-    // A database store ends the lock together with the session that `close` has ended.
-    let expected = if zklock_fixtures::are_locks_in_database() {
-        LostReason::SessionExpired
-    } else {
-        LostReason::Closed
-    };
     assert!(
-        matches!(result, Err(Problem::Lock(Error::Lost { reason, .. })) if reason == expected),
+        matches!(result, Err(Problem::Lock(Error::Lost { reason: LostReason::Closed, .. }))),
         "{result:?}"
     );
     assert_eq!(shop.writer(1).await?, None);
     soon("a clean pool", shop.pool_is_usable()).await
 }
 
-/// Has a short hold limit, which expires before the outer transaction commits.
-#[zk_lock(path = "/goods/1", timeout = "6s", locks = shop.locks, transactional(pool = outer, unfenced))]
-pub(super) async fn take_briefly(
-    shop: &Shop,
-    outer: &mut Connection,
-    #[tx] tx: &mut Connection,
-) -> Result<(), Problem> {
-    insert_by(tx, 1, 1).await?;
-    Ok(())
-}
-
-#[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional(unfenced))]
-async fn outlast(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Problem> {
-    take_briefly(shop, tx).await?;
-    let over = until("the limit to pass", async || {
-        let held = shop.locks.snapshot().held;
-        held.iter().any(|held| held.path.as_str() == "/goods/1" && held.phase == HoldPhase::Ending)
-    });
-    over.await.map_err(|_| Problem::Own("the limit did not pass"))
-}
-
+/// zklock does not notice the end of the application's transaction, so that end itself must free the lock.
 #[tokio::test]
-async fn g07_an_expired_joined_lock_prevents_the_outer_commit() -> Outcome {
+async fn g04_the_applications_transaction_is_joined_only_on_the_postgres_that_stores_the_locks() -> Outcome {
     let shop = open(1).await?;
-    let result = soon("a refusal", outlast(&shop)).await;
-    let Err(Problem::Lock(error @ Error::Overrun { .. })) = &result else { panic!("{result:?}") };
-    assert_eq!(error.path().map(ToString::to_string).as_deref(), Some("/goods/1"));
-    assert_eq!(shop.writer(1).await?, None);
-    free(&shop).await
-}
+    let mut outer = shop.pool.begin().await?;
+    let result = soon("a call", take_unfenced(&shop, &mut outer, 1, 1)).await;
 
-/// zklock cannot know when a caller's own transaction ends. Without a fence row, nothing would make
-/// the next holder wait for it.
-#[tokio::test]
-async fn g04_joining_a_foreign_transaction_without_a_fence_is_refused() -> Outcome {
-    use zklock::sqlx::Connection as _;
-    let shop = open(1).await?;
-    let mut connection = shop.pool.acquire().await?;
-    let mut foreign = connection.begin().await?;
-    let result = soon("a refusal", take_unfenced(&shop, &mut foreign, 1, 1)).await;
-    assert!(matches!(&result, Err(Problem::Lock(Error::Config { .. }))), "{result:?}");
-    foreign.commit().await?;
-    drop(connection);
-    assert_eq!(shop.writer(1).await?, None, "the body did not run");
-    free(&shop).await?;
-    // An unfenced call may join a transaction that zklock has begun.
-    soon("a call", take_within(&shop)).await?;
-    assert_eq!(shop.writer(1).await?, Some(1));
-    free(&shop).await
-}
+    if <Database as sqlx::Database>::NAME == "PostgreSQL" && are_locks_in_database() {
+        assert!(result.is_ok(), "{result:?}");
+        assert_locked(&shop).await;
+    } else {
+        assert!(matches!(&result, Err(Problem::Lock(Error::Config { .. }))), "{result:?}");
+    }
 
-#[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
-async fn take_within(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Problem> {
-    take_unfenced(shop, tx, 1, 1).await
+    outer.commit().await?;
+    assert_eq!(shop.is_written(1).await?, result.is_ok());
+    free(&shop).await
 }
 
 /// Closes its `Locks` from inside the body. zklock must notice the lost locks before it commits.
@@ -493,21 +447,20 @@ async fn write_unmarked(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Pr
 #[tokio::test]
 async fn g04_a_call_that_is_passed_a_transaction_keeps_its_lock_until_the_commit() -> Outcome {
     let shop = open(1).await?;
-    soon("a call", write_unmarked(&shop)).await?;
+    soon("a call", log::checked(write_unmarked(&shop))).await?;
     for order in 1..=4 {
         assert_eq!(shop.writer(order).await?, Some(1));
     }
     free(&shop).await
 }
 
-/// The first call of the process joins a caller's own transaction, so zklock has had no chance to
-/// create the fence table.
+/// The first call of the process joins a transaction without a lock, whose start has not created the fence
+/// table.
 #[tokio::test]
 async fn g02_a_first_call_that_joins_creates_the_fence_table() -> Outcome {
     let shop = open(1).await?;
-    let mut outer = shop.pool.begin().await?;
-    soon("a call", take(&shop, &mut outer, 1, 1)).await?;
-    outer.commit().await?;
+    let body = async |tx: &mut Connection| take(&shop, tx, 1, 1).await;
+    soon("a call", log::checked(shop.locks.transaction(body))).await?;
     assert_eq!(shop.writer(1).await?, Some(1));
     Ok(())
 }
@@ -522,8 +475,7 @@ zklock_fixtures::also_with_locks_in_database! {
     g04_releasing_a_joined_lock_does_not_end_the_outer_transaction
     g13_close_does_not_wait_for_a_joined_lock_of_a_blocking_body
     g13_close_does_not_wait_for_an_outer_body_of_another_handle
-    g07_an_expired_joined_lock_prevents_the_outer_commit
-    g04_joining_a_foreign_transaction_without_a_fence_is_refused
+    g04_the_applications_transaction_is_joined_only_on_the_postgres_that_stores_the_locks
     g07_close_rolls_back_a_transaction_and_its_joined_calls
     g04_a_call_that_is_passed_a_transaction_keeps_its_lock_until_the_commit
     g02_a_first_call_that_joins_creates_the_fence_table

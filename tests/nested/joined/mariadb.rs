@@ -1,10 +1,9 @@
-use zklock::sqlx;
-use zklock_fixtures::{Outcome, shop};
+use zklock::sqlx::{self, mysql::MySqlPoolOptions};
+use zklock_fixtures::{Outcome, PATIENCE, shop};
 
 mod deadlocks;
 mod joining;
 mod late_replies;
-mod snapshots;
 mod two_writers;
 #[path = "../../common/writers.rs"]
 mod writers;
@@ -22,6 +21,11 @@ async fn create() -> Outcome<Options> {
     shop::create::<Database>().await
 }
 
+/// Returns a pool at READ COMMITTED, which inner locks need.
 fn pool(options: Options, size: u32) -> sqlx::Pool<Database> {
-    shop::pool(options, size)
+    let pool = MySqlPoolOptions::new().max_connections(size).acquire_timeout(PATIENCE);
+    let pool = pool.after_connect(|connection, _| {
+        Box::pin(shop::run(connection, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED"))
+    });
+    pool.connect_lazy_with(options)
 }

@@ -8,7 +8,6 @@ use self::pooler::{create, pool};
 mod joining;
 #[path = "../../common/pgbouncer.rs"]
 mod pooler;
-mod snapshots;
 mod two_writers;
 #[path = "../../common/writers.rs"]
 mod writers;

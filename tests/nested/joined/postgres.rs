@@ -4,7 +4,6 @@ use zklock_fixtures::{Outcome, shop};
 mod deadlocks;
 mod joining;
 mod late_replies;
-mod snapshots;
 mod two_writers;
 #[path = "../../common/writers.rs"]
 mod writers;

@@ -11,7 +11,6 @@ use zklock_fixtures::{Outcome, shop};
 use zklock_testkit::Folder;
 
 mod joining;
-mod snapshots;
 #[path = "../../common/writers.rs"]
 mod writers;
 

@@ -4,15 +4,14 @@ use std::sync::Arc;
 
 use zklock::zk_lock;
 use zklock_fixtures::{
-    Outcome, Problem,
-    shop::{insert_by, writer},
+    Outcome, Problem, log,
+    shop::{insert_by, run, writer},
     soon,
 };
 
 use super::{
     Connection, Shop,
     joining::{assert_locked, free},
-    snapshots::{By, credit, read_and_credit, shop_with_an_account},
     writers::open,
 };
 
@@ -42,29 +41,33 @@ async fn g04_a_call_with_two_transactions_keeps_its_lock_until_both_end() -> Out
     free(&shop).await
 }
 
-#[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional(isolation = "read committed"))]
-async fn refund_afresh(shop: &Arc<Shop>, credits: &[By], #[tx] tx: &mut Connection) -> Result<(), Problem> {
-    read_and_credit(shop, credits, tx).await
+/// Reads the writer of order 1, which stands for a balance, and writes that value plus one.
+#[zk_lock(path = "/accounts/1", timeout = "60s", locks = shop.locks, transactional)]
+async fn credit(shop: &Shop, #[tx(join)] tx: &mut Connection) -> Result<(), Problem> {
+    let balance = writer(tx, 1).await?.unwrap_or(0);
+    Ok(run(tx, &format!("UPDATE orders SET written_by = {balance} + 1 WHERE id = 1")).await?)
 }
 
 #[tokio::test]
-async fn g02_a_joined_call_whose_snapshot_is_current_is_not_refused() -> Outcome {
-    let shop = shop_with_an_account().await?;
-    soon("a refund", refund_afresh(&shop, &[By::Reading, By::Reading])).await?;
-    assert_eq!(shop.writer(1).await?, Some(4));
+async fn g02_a_call_that_joins_after_a_read_loses_no_update() -> Outcome {
+    let shop = Arc::new(open(2).await?);
+    insert_by(&mut *shop.pool.acquire().await?, 1, 0).await?;
+    credit(&shop, &shop.pool).await?;
 
-    // Every isolation level is fine if no other holder has committed since the snapshot.
-    let mut outer = shop.pool.begin().await?;
-    writer(&mut *outer, 2).await?;
-    for _ in 0..2 {
-        credit(&shop, &mut outer, By::Reading).await?;
-    }
-    outer.commit().await?;
-    assert_eq!(shop.writer(1).await?, Some(6));
+    let refund = async |tx: &mut Connection| {
+        writer(tx, 1).await?;
+        // A spawned task is outside this call, and gets its own transaction.
+        let other = shop.clone();
+        tokio::spawn(async move { credit(&other, &other.pool).await }).await??;
+        Outcome::Ok(credit(&shop, tx).await?)
+    };
+    soon("a refund", log::checked(shop.locks.mutex("/order").transaction(refund))).await?;
+
+    assert_eq!(shop.writer(1).await?, Some(3));
     soon("a clean pool", shop.pool_is_usable()).await
 }
 
 zklock_fixtures::also_with_locks_in_database! {
     g04_a_call_with_two_transactions_keeps_its_lock_until_both_end
-    g02_a_joined_call_whose_snapshot_is_current_is_not_refused
+    g02_a_call_that_joins_after_a_read_loses_no_update
 }

@@ -41,7 +41,7 @@ async fn commit_and_lock(shop: &Shop, id: i64, inner: Inner, tx: &mut Connection
     }
 }
 
-#[zk_lock(path = "/payment", timeout = LONG, locks = shop.locks, transactional(isolation = "repeatable read"))]
+#[zk_lock(path = "/payment", timeout = LONG, locks = shop.locks, transactional(isolation = "read committed"))]
 async fn pay(shop: &Shop, id: i64, inner: Inner, #[tx] tx: &mut Connection) -> Result<(), Problem> {
     commit_and_lock(shop, id, inner, tx).await
 }
@@ -62,17 +62,6 @@ async fn g12_an_inner_lock_does_not_hide_a_commit_by_the_body() -> Outcome {
     for (inner, id) in forms.zip(1..) {
         assert_ended(&pay(&shop, id, inner).await, inner);
         assert!(shop.is_written(id).await?);
-    }
-    Ok(())
-}
-
-#[tokio::test]
-async fn g12_a_joined_call_does_not_hide_a_commit_by_the_application() -> Outcome {
-    let shop = open().await?;
-
-    for (inner, id) in FORMS.map(Inner::Call).into_iter().zip(1..) {
-        let mut outer = shop.direct.begin().await?;
-        assert_ended(&commit_and_lock(&shop, id, inner, &mut outer).await, inner);
     }
     Ok(())
 }

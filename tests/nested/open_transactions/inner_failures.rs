@@ -3,7 +3,7 @@
 use anyhow::Result;
 use zklock::{
     Locks, is_retryable, may_have_committed,
-    sqlx::{self, Pool, Transaction},
+    sqlx::{self, Transaction},
     zk_lock,
 };
 use zklock_fixtures::{early_commit, with_long_limits};
@@ -11,6 +11,7 @@ use zklock_fixtures::{early_commit, with_long_limits};
 use super::{
     Connection, Database, empty_database,
     inner::{Inner, Order, copies, create_tables, insert},
+    transaction::{in_transaction, open_writer},
 };
 
 const NAME: &str = <Database as sqlx::Database>::NAME;
@@ -21,7 +22,7 @@ enum Outer {
     Plain,
     WithRetry,
     WithTransaction,
-    /// The call joins a transaction of the application.
+    /// The call joins a transaction without a lock.
     Joined,
 }
 
@@ -54,19 +55,12 @@ struct Payment<'a> {
 }
 
 impl Payment<'_> {
-    async fn call(self, outer: Outer, pool: &Pool<Database>) -> Result<()> {
+    async fn call(self, outer: Outer) -> Result<()> {
         match outer {
             Outer::Plain => Box::pin(plain(self)).await,
             Outer::WithRetry => Box::pin(with_retry(self)).await,
             Outer::WithTransaction => Box::pin(with_transaction(self)).await,
-            Outer::Joined => {
-                // The connection cannot return to the pool, because sqlx may have lost count of its savepoints.
-                let mut connection = pool.acquire().await?;
-                connection.close_on_drop();
-                let mut tx = sqlx::Connection::begin(&mut *connection).await?;
-                Box::pin(joined(self, &mut tx)).await?;
-                Ok(tx.commit().await?)
-            }
+            Outer::Joined => in_transaction(self.locks, async |tx| joined(self, tx).await).await,
         }
     }
 
@@ -86,23 +80,23 @@ impl Payment<'_> {
     }
 }
 
-#[zk_lock(path = "/payment", locks = payment.locks, transactional)]
+#[zk_lock(path = "/payment", locks = payment.locks, transactional(isolation = "read committed"))]
 async fn plain(payment: Payment<'_>, #[tx] tx: &mut Connection) -> Result<()> {
     payment.body(tx).await
 }
 
-#[zk_lock(path = "/payment", retry = 1, locks = payment.locks, transactional)]
+#[zk_lock(path = "/payment", retry = 1, locks = payment.locks, transactional(isolation = "read committed"))]
 async fn with_retry(payment: Payment<'_>, #[tx] tx: &mut Connection) -> Result<()> {
     payment.body(tx).await
 }
 
-#[zk_lock(path = "/payment", locks = payment.locks, transactional)]
+#[zk_lock(path = "/payment", locks = payment.locks, transactional(isolation = "read committed"))]
 async fn with_transaction(payment: Payment<'_>, #[tx] tx: &mut Transaction<'_, Database>) -> Result<()> {
     payment.body(tx).await
 }
 
-#[zk_lock(path = "/payment", locks = payment.locks, transactional(pool = outer))]
-async fn joined(payment: Payment<'_>, outer: &mut Connection, #[tx] tx: &mut Connection) -> Result<()> {
+#[zk_lock(path = "/payment", locks = payment.locks, transactional(isolation = "read committed"))]
+async fn joined(payment: Payment<'_>, #[tx(join)] tx: &mut Connection) -> Result<()> {
     payment.body(tx).await
 }
 
@@ -126,38 +120,29 @@ async fn check(failure: Failure) -> Result<()> {
         statement: None,
         is_declined: false,
     };
-    // The first call creates the row that all new fence rows start from, which the writer must not keep locked.
+    // The first call creates the fence row that the writer then locks.
     plain(Payment {
         locks,
         before: Before::Nothing,
-        inner: Inner::Guard,
-        order: Order::new(locks, "free", 0),
+        inner: Inner::Joined,
+        order: Order::new(locks, "written", 0),
     })
     .await?;
     let _holder = locks.mutex("/inner/held").ignore_transactions().timeout(None).acquire().await?;
-    let mut writer = pool.begin().await?;
-    if failure == Failure::OpenWriter {
-        locks.mutex("/inner/written").timeout(None).until_commit(&mut writer).await?;
-    }
+    let _writer =
+        if failure == Failure::OpenWriter { Some(open_writer(&pool, "/inner/written").await?) } else { None };
 
     let mut id = 0;
     let mut wrong = Vec::new();
     for outer in [Outer::Plain, Outer::WithRetry, Outer::WithTransaction, Outer::Joined] {
         for before in [Before::Nothing, Before::Commit, Before::CommitAndBegin] {
             for inner in Inner::ALL {
-                // On InnoDB, this form waits for the writer until its `timeout`.
-                if (NAME, failure, inner) == ("MySQL", Failure::OpenWriter, Inner::Unfenced) {
-                    continue;
-                }
-
                 id += 1;
                 let payment = Payment { locks, before, inner, order: Order { id, ..order } };
-                let result = payment.call(outer, &pool).await;
+                let result = payment.call(outer).await;
                 let copies = copies(&pool, id).await?;
 
-                // A transaction of the application cannot keep a lock that writes no fence row.
-                let is_refused = matches!((outer, inner), (Outer::Joined, Inner::Reader | Inner::Unfenced));
-                if !is_true(&result, failure, before, copies, is_refused) {
+                if !is_true(&result, failure, before, copies) {
                     let result = result.map_err(|error| error.to_string());
                     wrong.push(format!("{outer:?}, {before:?}, {inner:?}: {copies} copies, {result:?}"));
                 }
@@ -170,15 +155,14 @@ async fn check(failure: Failure) -> Result<()> {
 }
 
 /// Returns whether `result` is right for a payment of which the database has `copies`.
-fn is_true(result: &Result<()>, failure: Failure, before: Before, copies: usize, is_refused: bool) -> bool {
-    let Err(error) = result else { return before == Before::Nothing && copies == 1 && !is_refused };
+fn is_true(result: &Result<()>, failure: Failure, before: Before, copies: usize) -> bool {
+    let Err(error) = result else { return before == Before::Nothing && copies == 1 };
     if before != Before::Nothing {
         return copies == 1 && may_have_committed(&**error) && !is_retryable(&**error);
     }
 
     let found = error.downcast_ref().map(zklock::Error::kind);
     let kind = match failure {
-        _ if is_refused && found == Some("config") => "config",
         Failure::None => return false,
         Failure::LockHeld | Failure::OpenWriter => "busy",
         Failure::LocksClosed => "closed",
@@ -213,13 +197,13 @@ async fn g12_a_handled_inner_error_does_not_replace_the_error_of_a_body_that_has
         anyhow::bail!("declined")
     }
 
-    #[zk_lock(path = "/payment", locks = locks, transactional)]
+    #[zk_lock(path = "/payment", locks = locks, transactional(isolation = "read committed"))]
     async fn own(locks: &Locks, #[tx] tx: &mut Connection) -> Result<()> {
         body(locks, tx).await
     }
 
-    #[zk_lock(path = "/payment", locks = locks, transactional(pool = outer))]
-    async fn joining(locks: &Locks, outer: &mut Connection, #[tx] tx: &mut Connection) -> Result<()> {
+    #[zk_lock(path = "/payment", locks = locks, transactional(isolation = "read committed"))]
+    async fn joining(locks: &Locks, #[tx(join)] tx: &mut Connection) -> Result<()> {
         body(locks, tx).await
     }
 
@@ -230,10 +214,13 @@ async fn g12_a_handled_inner_error_does_not_replace_the_error_of_a_body_that_has
 
     assert_eq!(Box::pin(own(locks)).await.unwrap_err().to_string(), "declined");
 
-    let mut connection = pool.acquire().await?;
-    connection.close_on_drop();
-    let mut tx = sqlx::Connection::begin(&mut *connection).await?;
-    assert_eq!(Box::pin(joining(locks, &mut tx)).await.unwrap_err().to_string(), "declined");
+    let join = async |tx: &mut Connection| {
+        let result = joining(locks, tx).await;
+        assert_eq!(result.as_ref().unwrap_err().to_string(), "declined");
+        result
+    };
+    // The outer call cannot tell a ROLLBACK from a COMMIT.
+    assert!(may_have_committed(&*in_transaction(locks, join).await.unwrap_err()));
     Ok(())
 }
 
@@ -251,7 +238,7 @@ async fn a_call_that_finds_its_transaction_ended_invites_no_repeat_in_it() -> Re
             result
         };
 
-        Box::pin(locks.mutex("/payment").transaction(body)).await.unwrap_err();
+        Box::pin(in_transaction(locks, body)).await.unwrap_err();
         assert!(matches!(seen, Some((false, _))), "{inner:?}: {seen:?}");
     }
     Ok(())

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::{sync::Notify, time::sleep};
 use zklock::{Error, Locks, sqlx, zk_lock};
 use zklock_fixtures::{Outcome, Pause, Problem, pause, queued, soon};
 
 use super::{
     Connection,
     stock::{change, changes, open, open_in_memory, settle},
+    transaction::in_transaction,
 };
 
 #[zk_lock(path = "/shelves/{name}", locks = locks, read, transactional(unfenced))]
@@ -16,13 +17,8 @@ async fn read(locks: &Locks, name: &str, #[tx] tx: &mut Connection) -> Result<i6
     count(tx).await
 }
 
-#[zk_lock(path = "/shelves/{name}", locks = locks, read, transactional(pool = outer, unfenced))]
-async fn read_joined(
-    locks: &Locks,
-    name: &str,
-    outer: &mut Connection,
-    #[tx] tx: &mut Connection,
-) -> Result<i64, Problem> {
+#[zk_lock(path = "/shelves/{name}", locks = locks, read, transactional(unfenced))]
+async fn read_joined(locks: &Locks, name: &str, #[tx(join)] tx: &mut Connection) -> Result<i64, Problem> {
     count(tx).await
 }
 
@@ -41,31 +37,30 @@ async fn g04_a_reader_waits_for_the_commit_of_a_writer_that_has_returned() -> Ou
     shop.run("CREATE TABLE changes (amount integer)").await?;
     let locks = &shop.locks;
     assert_eq!(read(locks, "a").await?, 0, "a reader needs no fence table");
-    // The first writer of each path inserts its fence row.
-    for name in ["own", "own", "joined", "joined", "borrowed", "borrowed"] {
-        let (path, before, mut tx) =
-            (format!("/shelves/{name}"), changes(&shop).await?, shop.pool.begin().await?);
-        locks.write(&*path).until_commit(&mut tx).await?;
+
+    // On SQLite, the transaction around an inner reader cannot begin beside the writer.
+    let forms = if shop.url.starts_with("sqlite") { &["own"][..] } else { &["own", "joined", "borrowed"] };
+    for &name in forms {
+        let path = format!("/shelves/{name}");
+        let before = changes(&shop).await?;
+        let has_returned = Notify::new();
+
+        let writer = in_transaction(locks, async |tx| {
+            locks.write(&*path).transaction_on(tx, change).await?;
+            has_returned.notify_one();
+            queued(locks, &path, 2).await
+        });
         let reader = async {
-            let outer = locks.mutex("/outer");
-            match name {
-                "own" => read(locks, name).await,
-                "joined" => {
-                    outer.transaction(async |tx: &mut Connection| read_joined(locks, name, tx).await).await
-                }
-                _ => {
-                    outer.transaction(async |tx: &mut Connection| read_borrowed(locks, name, tx).await).await
-                }
-            }
+            has_returned.notified().await;
+            Outcome::Ok(match name {
+                "own" => read(locks, name).await?,
+                "joined" => in_transaction(locks, async |tx| read_joined(locks, name, tx).await).await?,
+                _ => in_transaction(locks, async |tx| read_borrowed(locks, name, tx).await).await?,
+            })
         };
-        let writer = async {
-            let blocked = if name != "own" && shop.url.starts_with("sqlite") { "/outer" } else { &path };
-            queued(locks, &format!("{blocked} (waiting)"), 1).await?;
-            locks.write(&*path).transaction_on(&mut tx, change).await?;
-            Outcome::Ok(tx.commit().await?)
-        };
-        let reader = async { assert_eq!(reader.await.unwrap(), before + 1, "{path}") };
-        soon("both calls", Box::pin(async { tokio::join!(reader, writer) })).await.1?;
+
+        let (seen, ()) = soon("both calls", Box::pin(async { tokio::try_join!(reader, writer) })).await?;
+        assert_eq!(seen, before + 1, "{path}");
     }
     Ok(())
 }
@@ -109,9 +104,10 @@ async fn g13_the_wait_for_a_key_leaves_the_body_its_whole_timeout() -> Outcome {
                 "permit" => under_permit(&shop.locks, 1, limit, here).await,
                 "mutex" => keyed.run(&shop.pool, async |_: &mut Connection| body(here).await).await,
                 _ => {
-                    keyed
-                        .run(&mut shop.pool.begin().await?, async |_: &mut Connection| body(here).await)
-                        .await
+                    let join = async |tx: &mut Connection| {
+                        keyed.run(tx, async |_: &mut Connection| body(here).await).await
+                    };
+                    in_transaction(&shop.locks, join).await
                 }
             }
         };

@@ -9,6 +9,8 @@ mod joined_endings;
 mod sharing;
 #[path = "../../common/stock.rs"]
 mod stock;
+mod timeouts;
+mod transaction;
 mod waiting;
 
 type Database = sqlx::Sqlite;

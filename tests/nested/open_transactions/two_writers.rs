@@ -9,6 +9,7 @@ use zklock_fixtures::{Outcome, Problem, patient, soon, until};
 use super::{
     Connection, Shop,
     stock::{PATH, change, changes, open},
+    transaction::{in_transaction, open_writer},
 };
 
 /// Returns locks in memory, so that the result of a try does not depend on the speed of a store.
@@ -31,27 +32,28 @@ async fn g13_a_try_does_not_wait_for_the_transaction_of_an_earlier_holder() -> O
     try_once(&locks, 1).await?;
     let with_key = || attempt("/seat").once("seat", "1");
     with_key().run(&shop.pool, change).await?;
-    let (mut first, mut second) = (shop.pool.begin().await?, shop.pool.begin().await?);
-    for path in ["/seat", "/new"] {
-        attempt(path).transaction_on(&mut first, change).await?;
-        let joined = soon("a joined try", attempt(path).transaction_on(&mut second, change)).await;
-        for result in [joined, soon("a try", attempt(path).transaction(change)).await] {
-            assert!(matches!(result, Err(Problem::Lock(Error::Busy { .. }))), "{path}: {result:?}");
-        }
-    }
+    let _writer = open_writer(&shop.pool, "/seat").await?;
+
+    let assert_busy =
+        |result| assert!(matches!(result, Err(Problem::Lock(Error::Busy { .. }))), "{result:?}");
+    assert_busy(soon("a try", attempt("/seat").transaction(change)).await);
+    let body = async |tx: &mut Connection| {
+        assert_busy(attempt("/seat").transaction_on(&mut *tx, change).await);
+        change(tx).await
+    };
+    soon("a joined try", in_transaction(&locks, body)).await?;
+
     // A repeat needs no lock for its stored result, but the lookup has a time limit.
     until("a stored result", async || try_once(&locks, 1).await.is_ok()).await?;
     until("a stored result", async || with_key().run(&shop.pool, change).await.is_ok()).await?;
     assert!(matches!(try_once(&locks, 2).await, Err(Problem::Lock(Error::Busy { .. }))));
-    change(&mut second).await?;
-    second.commit().await?;
     assert_eq!(changes(&shop).await?, 2);
     Ok(())
 }
 
 #[tokio::test]
 async fn g10_a_holder_lets_the_waiters_that_occupy_its_pool_go_first() -> Outcome {
-    for (connections, is_nested) in [(1, true), (1, false), (2, true)] {
+    for connections in [1, 2] {
         let shop = open(connections).await?;
         let _spare = if connections == 2 { Some(shop.pool.acquire().await?) } else { None };
         let (locks, is_exhausted) = (&shop.locks, Barrier::new(2));
@@ -61,14 +63,7 @@ async fn g10_a_holder_lets_the_waiters_that_occupy_its_pool_go_first() -> Outcom
                 .await?;
             Outcome::Ok(locks.mutex(PATH).transaction_on(tx, change).await?)
         };
-        let order = async {
-            if is_nested {
-                return locks.mutex("/order").transaction(take).await;
-            }
-            let mut outer = shop.pool.begin().await?;
-            take(&mut outer).await?;
-            Ok(outer.commit().await?)
-        };
+        let order = in_transaction(locks, take);
         let restock = async {
             is_exhausted.wait().await;
             locks.mutex(PATH).function("restock").transaction(change).await

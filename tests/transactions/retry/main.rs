@@ -4,7 +4,6 @@
 #![allow(clippy::unwrap_used)]
 
 mod drivers;
-mod learning;
 #[path = "../../common/libraries.rs"]
 mod libraries;
 #[path = "cases/mariadb.rs"]

@@ -3,6 +3,7 @@ use zklock_fixtures::empty::mariadb as empty_database;
 
 #[path = "../../../common/charges.rs"]
 mod charges;
+mod inner_locks;
 mod retry;
 mod retry_autocommit;
 mod retry_nested;
@@ -14,5 +15,3 @@ type Shop = zklock_fixtures::Shop<Database>;
 
 /// A statement that fails at once if another transaction has updated `orders`.
 const NO_WAIT: &str = "SELECT id FROM orders FOR UPDATE NOWAIT";
-
-const BEGIN_READ_ONLY: &str = "START TRANSACTION READ ONLY";

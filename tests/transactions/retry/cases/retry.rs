@@ -10,7 +10,7 @@ use futures_util::future::try_join_all;
 use sea_orm::{ConnectionTrait as _, DbErr, RuntimeErr};
 use tokio::sync::{Barrier, Notify};
 use zklock::{
-    SeaOrmTx, Source, after_commit, is_retryable,
+    SeaOrmTx, after_commit, is_retryable,
     sqlx::{self, Connection as _},
     zk_lock,
 };
@@ -75,14 +75,9 @@ async fn commit_and_fail(shop: &Shop, #[tx] tx: &mut Connection) -> Result<()> {
     locks = shop.locks,
     once(name = "pay_on", key = "{key}"),
     retry = 3,
-    transactional(pool = db)
+    transactional
 )]
-async fn pay_on(
-    shop: &Shop,
-    db: impl Source<'_, Database>,
-    key: &str,
-    #[tx] tx: &mut Connection,
-) -> Result<()> {
+async fn pay_on(shop: &Shop, #[tx(join)] tx: &mut Connection, key: &str) -> Result<()> {
     if charge(shop, tx).await? == 1 {
         conflict(shop, tx).await?;
     }
@@ -163,17 +158,16 @@ async fn g12_no_predicate_repeats_a_body_that_has_committed_by_itself() -> Resul
 }
 
 #[tokio::test]
-async fn a_generic_source_is_retried_only_if_it_is_a_pool() -> Result<()> {
+async fn a_function_that_can_join_is_retried_only_if_it_gets_a_pool() -> Result<()> {
     for store in STORES {
         let shop = open(store).await?;
         pay_on(&shop, &shop.pool, "own").await?;
         pay_on(&shop, &shop.pool, "own").await?;
         assert_eq!(runs_and_charges(&shop).await?, (2, 1), "{store:?}");
 
-        let mut outer = shop.pool.begin().await?;
-        let error = pay_on(&shop, &mut outer, "joined").await.unwrap_err();
+        let join = async |tx: &mut Connection| pay_on(&shop, tx, "joined").await;
+        let error = Box::pin(shop.locks.mutex("/orders/1").transaction(join)).await.unwrap_err();
         assert!(error.is::<sqlx::Error>() && is_retryable(&*error), "{error}");
-        outer.rollback().await?;
         assert_eq!(runs_and_charges(&shop).await?, (1, 0), "{store:?}");
     }
     Ok(())

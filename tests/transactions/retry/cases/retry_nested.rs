@@ -2,10 +2,10 @@
 
 use anyhow::Result;
 use futures_util::future::try_join_all;
-use zklock::{Error, Locks, sqlx, zk_lock};
+use zklock::{Error, Locks, zk_lock};
 
 use super::{
-    Connection, Database, Shop,
+    Connection, Shop,
     charges::{STORES, charge, count, kind, open, runs_and_charges, total},
     retry::conflict,
 };
@@ -14,12 +14,8 @@ fn always<E>(_: &E) -> bool {
     true
 }
 
-#[zk_lock(path = "/totals", locks = locks, transactional(pool = db))]
-async fn count_under_lock(
-    locks: &Locks,
-    db: impl zklock::Source<'_, Database>,
-    #[tx] tx: &mut Connection,
-) -> Result<()> {
+#[zk_lock(path = "/totals", locks = locks, transactional)]
+async fn count_under_lock(locks: &Locks, #[tx(join)] tx: &mut Connection) -> Result<()> {
     Ok(count(tx).await?)
 }
 
@@ -34,13 +30,8 @@ async fn count_on_busy_path(shop: &Shop, id: u32, #[tx] tx: &mut Connection) -> 
 }
 
 #[zk_lock(path = "/orders/1", locks = shop.locks, retry = 3, transactional(isolation = "repeatable read"))]
-async fn count_after_read(shop: &Shop, #[tx] tx: &mut Connection) -> Result<()> {
-    sqlx::query("SELECT * FROM totals").execute(&mut *tx).await?;
-    if charge(shop, tx).await? == 1 {
-        // The task stands for another request, which commits after this transaction's snapshot.
-        let (locks, pool) = (shop.locks.clone(), shop.pool.clone());
-        tokio::spawn(async move { count_under_lock(&locks, pool).await }).await??;
-    }
+async fn count_on_snapshot(shop: &Shop, #[tx] tx: &mut Connection) -> Result<()> {
+    charge(shop, tx).await?;
     count_under_lock(&shop.locks, tx).await
 }
 
@@ -52,7 +43,7 @@ async fn audit(shop: &Shop, conflicts: u32, #[tx] tx: &mut Connection) -> Result
     Ok(())
 }
 
-#[zk_lock(path = "/orders/1", locks = shop.locks, retry = 3, retry_if = always, transactional)]
+#[zk_lock(path = "/orders/1", locks = shop.locks, retry = 3, retry_if = always, transactional(isolation = "read committed"))]
 async fn audit_and_reserve(shop: &Shop, conflicts: u32, #[tx] _tx: &mut Connection) -> Result<()> {
     audit(shop, conflicts).await?;
     Ok(reserve(&shop.locks).await?)
@@ -83,12 +74,10 @@ async fn a_conflict_is_retried_while_other_calls_wait_for_its_path() -> Result<(
 }
 
 #[tokio::test]
-async fn a_stale_inner_read_is_retried_on_a_new_snapshot() -> Result<()> {
-    for store in STORES {
-        let shop = open(store).await?;
-        count_after_read(&shop).await?;
-        assert_eq!((runs_and_charges(&shop).await?, total(&shop).await?), ((2, 1), 2), "{store:?}");
-    }
+async fn an_inner_lock_above_read_committed_is_not_retried() -> Result<()> {
+    let shop = open(STORES[0]).await?;
+    assert_eq!(kind(&count_on_snapshot(&shop).await.unwrap_err()), "config");
+    assert_eq!(runs_and_charges(&shop).await?, (1, 0));
     Ok(())
 }
 

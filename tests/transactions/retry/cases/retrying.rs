@@ -2,11 +2,11 @@ use std::sync::Arc;
 
 use sea_orm::{DbErr, RuntimeErr, TransactionError};
 use zklock::{
-    Error, Locks, is_retryable,
+    Error, is_retryable,
     sqlx::{self, Connection as _},
 };
 
-use super::{BEGIN_READ_ONLY, Connection, Database, NO_WAIT, empty_database};
+use super::{Connection, Database, NO_WAIT, empty_database};
 
 #[tokio::test]
 async fn a_conflict_is_retryable_unless_an_error_of_zklock_forbids_it() -> anyhow::Result<()> {
@@ -39,30 +39,6 @@ async fn a_conflict_is_retryable_unless_an_error_of_zklock_forbids_it() -> anyho
             (expected, !expected)
         );
         assert_eq!(is_retryable(&*anyhow::Error::from(error).context("while paying")), expected);
-    }
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_call_in_a_read_only_transaction_is_not_retryable() -> anyhow::Result<()> {
-    let (url, _database) = empty_database().await?;
-    let pool = sqlx::Pool::<Database>::connect(&url).await?;
-    let locks = Locks::database(pool.clone()).default_timeout(None).await?;
-    let body = async |_: &mut Connection| Ok::<_, Error>(());
-    locks.mutex("/orders").transaction(body).await?;
-    let mut tx = pool.begin().await?;
-    locks.mutex("/orders").until_commit(&mut tx).await?;
-    tx.commit().await?;
-    for joins in [false, true] {
-        let mut connection = Connection::connect(&url).await?;
-        let (mut tx, lock) = (connection.begin_with(BEGIN_READ_ONLY).await?, locks.mutex("/orders"));
-        let result = if joins {
-            lock.transaction_on(&mut tx, body).await
-        } else {
-            lock.until_commit(&mut tx).await.map(drop)
-        };
-        let error = result.unwrap_err();
-        assert!(error.kind() == "database" && !is_retryable(&error), "{error}");
     }
     Ok(())
 }

@@ -3,6 +3,7 @@ use zklock_fixtures::empty::sqlite as empty_database;
 
 #[path = "../../../common/charges.rs"]
 mod charges;
+mod inner_locks;
 mod retry;
 mod retrying;
 
@@ -12,5 +13,3 @@ type Shop = zklock_fixtures::Shop<Database>;
 
 /// A statement that fails at once if another transaction has updated `orders`.
 const NO_WAIT: &str = "PRAGMA busy_timeout = 0; DELETE FROM orders";
-
-const BEGIN_READ_ONLY: &str = "PRAGMA query_only = 1; BEGIN";
