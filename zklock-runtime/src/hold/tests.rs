@@ -231,8 +231,8 @@ mod cut_off {
                 hold_of(sessions[each].clone(), &format!("/{each}"), options).0
             });
             let transaction = attach(&holds[0]);
-            holds[1].mark_timeout_as_written();
-            holds[0].keep(&holds[1]);
+            // The second lock stays in use, so its own limit keeps running.
+            holds[0].keep(&Hold::nested(&holds[1], LockOptions { timeout: None, ..options() }));
             Self { background: Background::start().unwrap(), sessions, holds, _transaction: transaction }
         }
 

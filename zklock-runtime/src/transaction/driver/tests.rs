@@ -69,7 +69,6 @@ fn constants<DB: Database>() -> Vec<(&'static str, String)> {
         Driver::IN_PROCESS,
         Driver::ENDS_SILENTLY,
         Driver::ENDS_ON_CONFLICT,
-        Driver::DROPS_STATEMENTS,
         Driver::LIMITS_TOTAL_TIME,
         Driver::TRANSACTIONAL_DDL,
         Driver::ONE_WRITER,
@@ -79,6 +78,5 @@ fn constants<DB: Database>() -> Vec<(&'static str, String)> {
         Records::STORES_AFTER_CHECK,
         RowLocks::CHECK_KEEPS_LOCKS,
         RowLocks::LOCKS_GAPS,
-        RowLocks::USUAL_WAIT,
     ]
 }

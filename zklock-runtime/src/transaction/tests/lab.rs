@@ -27,7 +27,7 @@ use crate::{
     transaction::{
         body::source::Origin,
         driver::Options,
-        joined::{JoinStart, OuterOwner, conflict::AfterConflict},
+        joined::{JoinStart, OuterOwner},
         own::begin::{Begin, Connected, NotBegun},
         pool::{state::PoolStates, test_transaction::OuterConnection},
         spec::TxSpec,
@@ -263,10 +263,9 @@ impl<'a, DB: crate::transaction::driver::Database> Tx<'a, DB> {
                     outer,
                     hold,
                     spec,
-                    states,
+                    states.of_joined::<DB>(None),
                     OuterOwner::Manual(None),
                     None,
-                    AfterConflict::End,
                 );
                 start.await?.finish().await.map(Tx::joined)
             }),

@@ -13,6 +13,7 @@ use super::{
 use crate::{
     error::Error,
     hold::Hold,
+    options::LockOptions,
     transaction::{
         body::{param::TxParam, source::Origin},
         driver::{Abort, Driver, Options},
@@ -38,7 +39,7 @@ on_each_server!(
     a_connection_that_goes_silent_during_the_body_ends_in_an_overrun,
     a_connection_that_goes_silent_before_the_body_ends_in_an_overrun,
     a_connection_that_goes_silent_in_a_joined_call_ends_in_an_overrun,
-    no_commit_after_the_deadline_of_a_joined_call,
+    no_commit_after_the_deadline_of_a_kept_lock,
 );
 
 /// Returns two labs on one database. All of the first lab's connections go through the returned
@@ -512,7 +513,7 @@ async fn a_connection_that_goes_silent_in_a_joined_call_ends_in_an_overrun<DB: T
 
 /// A joined call's deadline passes while the guard savepoint is being released, because the reply
 /// is slow or the process is paused.
-async fn no_commit_after_the_deadline_of_a_joined_call<DB: TestDatabase>() {
+async fn no_commit_after_the_deadline_of_a_kept_lock<DB: TestDatabase>() {
     for (spec, stopped) in [(FENCED, false), (UNFENCED, false), (UNFENCED, true)] {
         let (lab, direct, proxy) = behind_proxy::<DB>().await;
         let (outer_hold, _) = lab.hold("/outer");
@@ -523,9 +524,11 @@ async fn no_commit_after_the_deadline_of_a_joined_call<DB: TestDatabase>() {
         let mut tx = soon(joins).await.unwrap();
         DB::insert(connection(&mut tx), 1).await.unwrap();
         soon(tx.commit()).await.unwrap();
-        hold.mark_timeout_as_written();
-        outer_hold.keep(&hold);
-        hold.start_joined_commit().unwrap();
+        // The lock stays in use, as that of a `Guard` can, so its own `timeout` keeps running.
+        let options = LockOptions { kind: hold.kind(), timeout: None, wait: None, function: hold.function() };
+        let kept = Hold::nested(&hold, options);
+        outer_hold.keep(&kept);
+        kept.start_joined_commit().unwrap();
         let release = proxy.hold_reply("RELEASE SAVEPOINT zklock_guard", 1);
         let commit = tokio::spawn(outer.commit());
         release.fired().await.unwrap();

@@ -100,15 +100,15 @@ impl Statement {
                 let entry = Entry { rows: &[row], ..Entry::default() };
                 DB::enter(tx, &identity, entry).await.unwrap() == Entered::Ran(Claimed::First)
             }
-            Self::Joined => DB::advance_joined(tx, row, None, None, &state, true).await.unwrap().is_some(),
+            Self::Joined => DB::advance_joined(tx, row, None, None, &state, true).await.unwrap(),
             Self::List => {
                 let identity = DB::identity(uuid::Uuid::new_v4(), std::sync::Arc::new(|| true), &state);
                 DB::advance_rows(tx, Some(&identity), &[row]).await.unwrap() == [true]
             }
             Self::JoinedList => DB::advance_rows(tx, None, &[row]).await.unwrap() == [true],
             Self::IfFree => {
-                let locked = DB::lock_rows(tx, None, &[row], Duration::from_mins(1), true).await.unwrap();
-                matches!(locked, Locked::Advanced(_))
+                let locked = DB::lock_rows(tx, &[row], Duration::from_mins(1), true).await.unwrap();
+                locked == Locked::Advanced
             }
         }
     }

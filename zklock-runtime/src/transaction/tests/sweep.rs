@@ -13,7 +13,6 @@ use crate::{
     background::clock::Tick,
     call::{
         acquire::{LockRequest, Via, Written},
-        granted::Call,
         transactional::{acquire, begin::begin},
     },
     error::Error,
@@ -22,7 +21,7 @@ use crate::{
     kind::Kind,
     options::LockOptions,
     path::LockPath,
-    transaction::{body::source::Origin, fence::BATCH, joined::conflict::AfterConflict, pool::tables::TABLE},
+    transaction::{Isolation, TxSpec, body::source::Origin, fence::BATCH, pool::tables::TABLE},
 };
 
 on_each_database!(
@@ -105,13 +104,8 @@ async fn a_transaction_starts_a_sweep_of_many_batches<DB: TestDatabase + LockDat
     run(&lab, copy).await;
     age_all_rows(&lab).await;
     *locks.databases().pool_states().of(&lab.pool).next_fence_sweep.lock() = Some(Tick::now());
-    let options = LockOptions { kind: Kind::Fair, timeout: None, wait: None, function: "tests::body" };
-    let written = Written::default();
-    let paths = LockPath::new("/new").unwrap().into();
-    let request = LockRequest { locks: locks.clone(), paths, options, written };
-    let mut call = soon(acquire(request, Via::Queue)).await.unwrap();
-    let tx =
-        begin(&mut call, FENCED, Origin::Pool(lab.pool.clone()), None, AfterConflict::Fail).await.unwrap();
+    let mut call = soon(acquire(request(&locks, "/new"), Via::Queue)).await.unwrap();
+    let tx = begin(&mut call, FENCED, Origin::Pool(lab.pool.clone()), None).await.unwrap();
     tx.commit().await.unwrap();
     // `/z` is the last key, so the sweep has finished once its row is gone.
     super::lab::until(|| async { !has_row(&lab, "/z").await }).await;
@@ -119,21 +113,29 @@ async fn a_transaction_starts_a_sweep_of_many_batches<DB: TestDatabase + LockDat
     assert_eq!(left.unwrap(), 0);
 }
 
-/// On MySQL and SQLite, `until_commit` takes the same steps as this call.
+fn request(locks: &Locks, path: &str) -> LockRequest {
+    let options = LockOptions { kind: Kind::Fair, timeout: None, wait: None, function: "tests::body" };
+    let paths = LockPath::new(path).unwrap().into();
+    LockRequest { locks: locks.clone(), paths, options, written: Written::default() }
+}
+
 async fn a_joined_call_starts_a_sweep<DB: TestDatabase + LockDatabase>() {
     let lab = Lab::<DB>::new().await;
     let locks = open(&lab).await;
     pass(&lab, &locks, "/old").await;
     age_all_rows(&lab).await;
     *locks.databases().pool_states().of(&lab.beside).next_fence_sweep.lock() = Some(Tick::now());
-    let (mut call, mut outer) =
-        (Call::new(lock(&locks, "/new").await, false), lab.beside.begin().await.unwrap());
-    begin::<DB>(&mut call, FENCED, Origin::Outer(&mut *outer), None, AfterConflict::Fail)
-        .await
-        .unwrap()
-        .commit()
-        .await
-        .unwrap();
+
+    // The outer call writes no fence row, and so starts no sweep of its own.
+    let unfenced = TxSpec { isolation: Some(Isolation::ReadCommitted), unfenced: true, requires_new: false };
+    let mut outer_call = soon(acquire(request(&locks, "/outer"), Via::Queue)).await.unwrap();
+    let mut outer = begin(&mut outer_call, unfenced, Origin::Pool(lab.beside.clone()), None).await.unwrap();
+    let body = async {
+        let mut call = acquire(request(&locks, "/new"), Via::Join).await?;
+        begin::<DB>(&mut call, FENCED, Origin::Outer(outer.connection()?), None).await?.commit().await
+    };
+    let joined = outer_call.guard.supervise_in(outer_call.frame.clone(), body).await;
+    assert!(matches!(joined, Ok(Ok(()))));
     outer.commit().await.unwrap();
     super::lab::until(|| async { !has_row(&lab, "/old").await }).await;
 }

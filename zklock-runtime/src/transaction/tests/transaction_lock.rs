@@ -19,10 +19,7 @@ use crate::{
     call::transactional,
     path::LockPath,
     private::{self, Call, Kind, Limit, Spec, Via},
-    transaction::{
-        body::source::Origin, joined::conflict::AfterConflict, once::State, once_key::Once,
-        pool::tables::TABLE, tx::Tx,
-    },
+    transaction::{body::source::Origin, once::State, once_key::Once, pool::tables::TABLE, tx::Tx},
 };
 
 on_each_server!(
@@ -48,10 +45,7 @@ fn enter(locks: &Locks, once: Option<Arc<Once>>) -> BoxFuture<'static, Result<Ca
 
 async fn begin<DB: TestDatabase>(locks: &Locks, once: Option<Arc<Once>>) -> (Call, Tx<'static, DB>) {
     let mut call = soon(enter(locks, once.clone())).await.unwrap();
-    let tx =
-        soon(transactional::begin::begin(&mut call, FENCED, Origin::Installed, once, AfterConflict::Fail))
-            .await
-            .unwrap();
+    let tx = soon(transactional::begin::begin(&mut call, FENCED, Origin::Installed, once)).await.unwrap();
     (call, tx)
 }
 
@@ -109,9 +103,7 @@ async fn g02_a_higher_fence_row_refuses_a_transaction_lock<DB: TestDatabase + Lo
         .await
         .unwrap();
     let mut call = soon(enter(&locks, None)).await.unwrap();
-    let refused =
-        transactional::begin::begin::<DB>(&mut call, FENCED, Origin::Installed, None, AfterConflict::Fail)
-            .await;
+    let refused = transactional::begin::begin::<DB>(&mut call, FENCED, Origin::Installed, None).await;
     assert!(matches!(refused, Err(crate::Error::Fenced { .. })), "{refused:?}");
     lab.assert_clean(1000).await;
 }

@@ -20,9 +20,10 @@ use crate::{
     token::{Ensemble, FencingToken},
     transaction::{
         fence::clean_up,
+        fence_table_sql,
         until_commit::{
-            Context,
-            function::{Arguments, FunctionReply, Target},
+            Context, Survey,
+            function::{Arguments, DEFINITION, FunctionReply, Target},
         },
     },
 };
@@ -33,10 +34,7 @@ fn arguments(path: &LockPath, ensemble: Ensemble, token: Option<FencingToken>) -
     Arguments {
         targets: vec![Target { path, fence_key: path.as_str().to_owned(), token, attempt: Uuid::new_v4() }],
         ensemble,
-        alias: None,
-        known_floor: None,
-        has_room: true,
-        session: None,
+        session: Expected { session: OURS, ensemble, leaving: Vec::new() },
         held_words: String::new(),
         path_wait: Duration::ZERO,
         row_wait: LONG,
@@ -46,19 +44,19 @@ fn arguments(path: &LockPath, ensemble: Ensemble, token: Option<FencingToken>) -
     }
 }
 
-/// Lets a first call create the function, and removes that call's fence row.
+/// Creates the fence table and the function.
 async fn create_function(lab: &Lab<Postgres>) {
-    let locks = Locks::memory();
-    let mut tx = lab.pool.begin().await.unwrap();
-    soon(locks.mutex("/setup").timeout(None).until_commit(&mut tx)).await.unwrap();
-    Postgres::run(&mut tx, "DELETE FROM zklock_fence WHERE path = '/setup'").await.unwrap();
-    tx.commit().await.unwrap();
+    let mut connection = lab.beside.acquire().await.unwrap();
+    for definition in [fence_table_sql::<Postgres>(), DEFINITION] {
+        Postgres::run(&mut connection, definition).await.unwrap();
+    }
 }
 
 /// Calls the function, and rolls back.
 async fn call(lab: &Lab<Postgres>, context: &Context, arguments: Arguments<'_>) -> FunctionReply {
     let mut tx = lab.pool.begin().await.unwrap();
-    let outcome = soon(arguments.call(&mut *tx, context)).await.unwrap();
+    let survey = Survey::read(&mut *tx, context, false).await.unwrap();
+    let outcome = soon(arguments.call(&mut *tx, context, Some(&survey))).await.unwrap();
     tx.rollback().await.unwrap();
     outcome
 }
@@ -70,7 +68,7 @@ async fn g01_a_direct_lock_ignores_only_the_entries_that_its_own_session_has_rel
     create_function(&lab).await;
     let ensemble = create_store(&lab).await;
     let path = LockPath::new("/a").unwrap();
-    let session = |released: &[i64]| Some(Expected { session: OURS, ensemble, leaving: released.to_vec() });
+    let session = |released: &[i64]| Expected { session: OURS, ensemble, leaving: released.to_vec() };
 
     // The function takes locks directly only after a call with a token has found the lock tables.
     let context = Context::default();
@@ -115,36 +113,6 @@ async fn g02_the_token_of_another_grant_must_exceed_the_row_or_the_floor() {
         }
         let newer = call(&lab, &context, arguments(&path, Ensemble::MEMORY, Some(token(2)))).await;
         assert!(matches!(newer, FunctionReply::Ready { .. }), "swept: {is_swept}");
-    }
-}
-
-/// The stale holder's snapshot shows neither the newer holder's row nor the floor that has replaced that row.
-#[tokio::test]
-#[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
-async fn g02_a_floor_that_has_risen_since_the_snapshot_admits_no_stale_token() {
-    let path = LockPath::new("/a").unwrap();
-    let stale = FencingToken::new(Ensemble::MEMORY, 0, 0, 1);
-
-    for (begin, known_floor, has_floor_row) in [
-        ("BEGIN ISOLATION LEVEL REPEATABLE READ", None, true),
-        ("BEGIN ISOLATION LEVEL REPEATABLE READ", None, false),
-        ("BEGIN ISOLATION LEVEL SERIALIZABLE", Some(String::new()), true),
-    ] {
-        let lab = Lab::<Postgres>::new().await;
-        create_function(&lab).await;
-        if !has_floor_row {
-            let mut connection = lab.beside.acquire().await.unwrap();
-            Postgres::run(&mut connection, "DELETE FROM zklock_fence").await.unwrap();
-        }
-
-        let mut tx = lab.beside.begin_with(begin).await.unwrap();
-        Postgres::run(&mut tx, "SELECT 1").await.unwrap();
-        lab.commit_under("/a").await;
-        assert_eq!(soon(clean_up(&lab.pool, Ensemble::MEMORY, Duration::ZERO)).await.unwrap(), 1);
-
-        let arguments = Arguments { known_floor, ..arguments(&path, Ensemble::MEMORY, Some(stale)) };
-        let error = soon(arguments.call(&mut *tx, &Context::default())).await.err();
-        assert_eq!(error.as_ref().and_then(SqlError::sqlstate), Some("40001"), "{begin}, {has_floor_row}");
     }
 }
 
