@@ -300,7 +300,8 @@ pub enum Error {
     Deadlock {
         /// The requested path.
         path: LockPath,
-        /// The paths that form the cycle, in the order in which their holders wait for each other.
+        /// The paths that form the cycle, in the order in which their holders wait for each other. The list is empty
+        /// if PostgreSQL has found the cycle between transactions that the application began.
         cycle: Vec<LockPath>,
         #[doc(hidden)]
         outcome: ErrorFacts,

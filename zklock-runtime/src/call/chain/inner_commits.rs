@@ -73,12 +73,12 @@ impl Frame {
         }
     }
 
-    /// Records that this call writes in the transaction that an enclosing call has begun on `connection`.
+    /// Records that this call writes in the transaction on `connection`, if an enclosing call has begun that.
     pub(in crate::call) fn mark_as_joining(&self, connection: usize) {
         let flag = self.with_transaction_on(connection, |_, open| {
             open.inside.is_undone_for_joined.get_or_insert_default().clone()
         });
-        if let Some(body) = self.as_body() {
+        if let Some(body) = self.as_body().filter(|_| flag.is_some()) {
             body.extras.lock().get_or_insert_default().is_undone = flag;
         }
     }

@@ -1,7 +1,7 @@
 //! Keeps the lock of an inner call until the transaction of an enclosing call ends (G4).
 
 use std::{
-    collections::HashSet,
+    collections::{HashMap, HashSet},
     sync::{Arc, atomic::Ordering},
 };
 
@@ -18,8 +18,10 @@ pub(crate) struct InnerLocks {
     pub(crate) level: Option<Isolation>,
     /// The locks that were held at BEGIN, which are older than the snapshot and outlast the transaction.
     pub(crate) held_at_begin: HashSet<u64>,
-    /// The later locks whose fence rows have been advanced, in this transaction or beside it.
+    /// The later locks whose fence rows a second connection has advanced.
     pub(crate) fenced: HashSet<u64>,
+    /// The locks whose fence rows this transaction has locked, each with the id of the joined call's hold that did so.
+    pub(crate) written: HashMap<u64, u64>,
     /// The plain locks whose fence rows the transaction must advance before COMMIT.
     pub(crate) due: HashSet<u64>,
 }
@@ -82,6 +84,39 @@ impl Frame {
 
     fn grants_of(&self, locks: u64, path: &LockPath) -> Vec<Arc<Hold>> {
         self.hold_of(locks, path).map_or_else(|| self.kept_locks(locks, path), |hold| vec![hold])
+    }
+
+    /// Records that this joined call has written its fence rows in the transaction on `connection`. `may_be_freed` says
+    /// that a rollback to the call's savepoint would unlock those rows.
+    pub(in crate::call) fn note_written_rows(&self, connection: usize, may_be_freed: bool) {
+        let Some(Body { hold, extras, .. }) = self.as_body() else { return };
+        self.with_transaction_on(connection, |_, open| {
+            for part in hold.parts() {
+                open.inner_locks.written.entry(part.root_id()).or_insert(hold.id());
+            }
+        });
+        extras.lock().get_or_insert_default().open_savepoint = may_be_freed.then_some(connection);
+    }
+
+    /// Records that this joined call has released its savepoint, so that its fence rows stay locked.
+    pub(in crate::call) fn note_released_savepoint(&self) {
+        if let Some(extras) =
+            self.as_body().map(|body| body.extras.lock()).as_deref_mut().and_then(Option::as_mut)
+        {
+            extras.open_savepoint = None;
+        }
+    }
+
+    /// Forgets the fence rows of a joined call that ends without a released savepoint, and those of the calls inside it,
+    /// whose holds have higher ids. A plain lock that re-enters one of these paths must be fenced again (G2).
+    pub(super) fn forget_undone_rows(&self) {
+        let Some(Body { hold, extras, .. }) = self.as_body() else { return };
+        let Some(connection) = extras.lock().as_ref().and_then(|extras| extras.open_savepoint) else {
+            return;
+        };
+        self.with_transaction_on(connection, |_, open| {
+            open.inner_locks.written.retain(|_, by| *by < hold.id())
+        });
     }
 
     /// Gives this call's lock the rest of the time of the innermost transaction around it, if zklock has begun that.

@@ -68,7 +68,7 @@ pub(super) async fn wait_for_holder(
                 () = locks.background().sleep_until(until) => {}
             }
         };
-        wait_elsewhere(&request, asked, true, unused_in_time).await?;
+        wait_elsewhere(&request, asked, unused_in_time).await?;
     }
 
     if !grant.has_user() {

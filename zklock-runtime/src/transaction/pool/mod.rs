@@ -11,7 +11,7 @@
 //! can be abandoned safely, and `overload` decides which requests use their turn in the pool's queue.
 
 mod acquire;
-#[cfg(any(feature = "postgres", feature = "mysql"))]
+#[cfg(feature = "mysql")]
 mod availability;
 pub(super) mod create_table;
 pub(super) mod databases;
