@@ -122,14 +122,10 @@ async fn add(locks: &Locks, id: i64, #[tx] tx: &mut PgConnection) -> Result<(), 
     increment(tx).await
 }
 
-#[zk_lock(path = "/moved/1", timeout = "60s", locks = old, transactional(unfenced))]
+#[zk_lock(path = "/moved/1", timeout = "60s", locks = old, transactional(unfenced, isolation = "read committed"))]
 async fn add_under_both(old: &Locks, new: &Locks, #[tx] tx: &mut PgConnection) -> Result<(), Problem> {
-    #[zk_lock(path = "/moved/1", timeout = "60s", locks = new, transactional(pool = outer, unfenced))]
-    async fn inner(
-        new: &Locks,
-        outer: &mut PgConnection,
-        #[tx] tx: &mut PgConnection,
-    ) -> Result<(), Problem> {
+    #[zk_lock(path = "/moved/1", timeout = "60s", locks = new, transactional(unfenced))]
+    async fn inner(new: &Locks, #[tx(join)] tx: &mut PgConnection) -> Result<(), Problem> {
         increment(tx).await
     }
     inner(new, tx).await

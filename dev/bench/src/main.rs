@@ -44,8 +44,8 @@ struct Args {
 
     /// The payments to measure on each database, separated by commas. `2x4x1` means 2 instances, 4
     /// tasks in each, and 1 key. With 0 keys, each call has a new key. Append `t` for transfers, `o`
-    /// for `once`, `u` for `fair = false`, `c` for `until_commit`, `g` for a guard around a bare
-    /// transaction, `n` for nested calls, `k` for checkouts, `l` for long lists, `r` for `retry`, or `s`
+    /// for `once`, `u` for `fair = false`, `c` for `until_commit` on PostgreSQL, `g` for a guard around
+    /// a bare transaction, `n` for nested calls, `k` for checkouts, `l` for long lists, `r` for `retry`, or `s`
     /// for a body of 10 ms. `crowd` measures other keys while one key is crowded.
     #[arg(long, value_delimiter = ',')]
     workloads: Vec<Workload>,

@@ -60,24 +60,57 @@ impl<DB: SeaOrmDatabase + LockDatabase> Shop<DB> {
         key: &str,
         #[tx] db: &mut SeaOrmTx<'_, DB>,
     ) -> Result<i64, DbErr> {
-        let amount = i64::from(amount);
-        payment::ActiveModel { account_id: Set(id), amount: Set(amount), ..Default::default() }
-            .insert(db)
-            .await?;
-        // The lock makes it safe to read the balance and to write it back in a separate statement.
-        let balance = balance_of(id, db).await? - amount;
-        if balance < 0 {
-            // Returning an error also rolls back the payment that was inserted above.
-            return Err(DbErr::Custom(format!("account {id} is {} cents short", -balance)));
+        charge(id, amount, db).await
+    }
+
+    /// Charges `share` cents to each of the accounts `ids`, or to none of them.
+    ///
+    /// The attribute replaces SeaORM's `db.begin()`, so that each account stays locked until the commit. Locks that are
+    /// taken after BEGIN need READ COMMITTED. Two bills can lock their accounts in opposite orders, and `retry` then
+    /// repeats one of them.
+    #[zklock::transactional(isolation = "read committed", retry = 3, timeout = "30s", locks = self.locks)]
+    pub async fn split_bill(
+        &self,
+        ids: &[i64],
+        share: u32,
+        #[tx] db: &mut SeaOrmTx<'_, DB>,
+    ) -> Result<(), DbErr> {
+        for &id in ids {
+            self.pay_share(id, share, &mut *db).await?;
         }
-        account::ActiveModel { id: Set(id), balance: Set(balance) }.update(db).await?;
-        Ok(balance)
+        Ok(())
+    }
+
+    #[zk_lock(path = "/accounts/{id}", transactional, locks = self.locks)]
+    async fn pay_share(
+        &self,
+        id: i64,
+        share: u32,
+        #[tx(join)] db: &mut SeaOrmTx<'_, DB>,
+    ) -> Result<i64, DbErr> {
+        charge(id, share, db).await
     }
 
     /// Returns the committed balance of an account.
     pub async fn balance(&self, id: i64) -> Result<i64, DbErr> {
         balance_of(id, &self.db).await
     }
+}
+
+/// Records a payment, and returns the new balance. The caller must hold the lock of the account.
+async fn charge(id: i64, amount: u32, db: &impl ConnectionTrait) -> Result<i64, DbErr> {
+    let amount = i64::from(amount);
+    payment::ActiveModel { account_id: Set(id), amount: Set(amount), ..Default::default() }
+        .insert(db)
+        .await?;
+    // The lock makes it safe to read the balance and to write it back in a separate statement.
+    let balance = balance_of(id, db).await? - amount;
+    if balance < 0 {
+        // Returning an error also rolls back the payment that was inserted above.
+        return Err(DbErr::Custom(format!("account {id} is {} cents short", -balance)));
+    }
+    account::ActiveModel { id: Set(id), balance: Set(balance) }.update(db).await?;
+    Ok(balance)
 }
 
 /// Reads a balance. The function is generic, so it works both inside and outside a transaction.

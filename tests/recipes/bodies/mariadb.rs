@@ -9,7 +9,7 @@ const PAY: &str = "INSERT INTO payments VALUES (30)";
 
 #[tokio::test]
 async fn versioning_by_time_works_with_once_and_an_inner_lock() -> Result<()> {
-    #[zk_lock(path = "/payments", once(name = "pay"), locks = locks, transactional)]
+    #[zk_lock(path = "/payments", once(name = "pay"), locks = locks, transactional(isolation = "read committed"))]
     async fn pay(locks: &Locks, #[tx] tx: &mut MySqlConnection) -> Result<()> {
         tx.execute(PAY).await?;
         inner(locks, tx).await
@@ -25,10 +25,10 @@ async fn versioning_by_time_works_with_once_and_an_inner_lock() -> Result<()> {
 
 #[tokio::test]
 async fn a_count_of_rows_is_right_only_before_an_inner_lock() -> Result<()> {
-    #[zk_lock(path = "/payments", locks = locks, transactional)]
+    #[zk_lock(path = "/payments", locks = locks, transactional(isolation = "read committed"))]
     async fn count(locks: &Locks, #[tx] tx: &mut MySqlConnection) -> Result<(u64, i64)> {
         let inserted = tx.execute("INSERT INTO payments VALUES (1), (2), (3)").await?;
-        inner(locks, tx).await?;
+        inner(locks, &mut *tx).await?;
         Ok((inserted.rows_affected(), sqlx::query_scalar("SELECT ROW_COUNT()").fetch_one(tx).await?))
     }
     let (_pool, locks) = open().await?;
@@ -83,8 +83,8 @@ async fn open() -> Result<(MySqlPool, Locks)> {
     Ok((pool, locks))
 }
 
-#[zk_lock(path = "/stock", locks = locks, transactional(pool = outer))]
-async fn inner(locks: &Locks, outer: &mut MySqlConnection, #[tx] _tx: &mut MySqlConnection) -> Result<()> {
+#[zk_lock(path = "/stock", locks = locks, transactional)]
+async fn inner(locks: &Locks, #[tx(join)] _tx: &mut MySqlConnection) -> Result<()> {
     Ok(())
 }
 

@@ -20,11 +20,11 @@ async fn a_count_of_rows_is_right_only_before_an_inner_lock() -> Result<()> {
 #[zk_lock(path = "/payments", transactional)]
 async fn count(#[tx] tx: &mut SqliteConnection) -> Result<(u64, i64)> {
     let inserted = tx.execute("INSERT INTO payments VALUES (1), (2), (3)").await?;
-    inner(tx).await?;
+    inner(&mut *tx).await?;
     Ok((inserted.rows_affected(), sqlx::query_scalar("SELECT changes()").fetch_one(tx).await?))
 }
 
-#[zk_lock(path = "/stock", transactional(pool = outer))]
-async fn inner(outer: &mut SqliteConnection, #[tx] _tx: &mut SqliteConnection) -> Result<()> {
+#[zk_lock(path = "/stock", transactional)]
+async fn inner(#[tx(join)] _tx: &mut SqliteConnection) -> Result<()> {
     Ok(())
 }

@@ -41,9 +41,14 @@ impl Instance {
         }
     }
 
-    /// Follows the guide's advice for an advisory session lock above READ COMMITTED.
+    /// Takes the locks as `session_lock.rs` does, which `advisory.rs` advises above READ COMMITTED.
     pub(crate) fn deposit_at_repeatable_read(&self) -> BoxFuture<'_, Result<()>> {
         self.locks.scope(lock_before_begin(self.postgres(), self.account)).boxed()
+    }
+
+    /// Keeps the application's own BEGIN, which `advisory.rs` allows if the database stores the locks.
+    pub(crate) fn deposit_in_own_transaction(&self) -> BoxFuture<'_, Result<()>> {
+        self.locks.scope(with_own_begin(self.postgres(), self.account)).boxed()
     }
 
     async fn old(&self) -> Result<()> {
@@ -72,10 +77,10 @@ impl Instance {
         let id = self.account;
         match self.old_lock {
             OldLock::AdvisoryTransaction | OldLock::AdvisorySession => {
-                recipes::advisory::transfer(self.postgres(), PAYER, id).await
+                recipes::advisory::transfer(PAYER, id).await
             }
             OldLock::Plain => recipes::session_lock::import(self.postgres(), id).await,
-            OldLock::GetLock => recipes::get_lock::pay(self.mysql(), id).await,
+            OldLock::GetLock => recipes::get_lock::pay(self.closing_pool(), id).await,
             OldLock::SetNx => recipes::set_nx::pay(&mut self.redis.clone(), id).await,
         }
     }
@@ -84,7 +89,7 @@ impl Instance {
         match self.old_lock {
             OldLock::Plain => import(self.postgres(), self.account).await,
             OldLock::GetLock => pay_on_mysql(self.account).await,
-            _ => transfer(PAYER, self.account).await,
+            _ => transfer(PAYER, self.account, self.postgres()).await,
         }
     }
 }
@@ -102,6 +107,15 @@ async fn with_transaction_locks(pool: &PgPool, to: i64) -> Result<()> {
     Ok(tx.commit().await?)
 }
 
+async fn with_own_begin(pool: &PgPool, to: i64) -> Result<()> {
+    let mut tx = pool.begin().await?;
+    for id in [PAYER, to] {
+        sqlx::query("SELECT pg_advisory_xact_lock($1)").bind(id).execute(&mut *tx).await?;
+    }
+    transfer(PAYER, to, &mut tx).await?;
+    Ok(tx.commit().await?)
+}
+
 async fn with_get_lock(pool: &MySqlPool, id: i64) -> Result<()> {
     let db = &mut *pool.acquire().await?;
     sqlx::query("SELECT GET_LOCK(?, 600)").bind(old_key(id)).execute(&mut *db).await?;
@@ -114,19 +128,15 @@ async fn with_get_lock(pool: &MySqlPool, id: i64) -> Result<()> {
     Ok(())
 }
 
+#[zk_lock(path = "/accounts/{id}")]
 async fn lock_before_begin(pool: &PgPool, id: i64) -> Result<()> {
     let mut db = pool.acquire().await?;
     db.close_on_drop();
     sqlx::query("SELECT pg_advisory_lock($1)").bind(id).execute(&mut *db).await?;
 
     let mut tx = db.begin_with("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
-    deposit_until_commit(&mut tx, id).await?;
+    work::deposit(&mut tx, id).await?;
     Ok(tx.commit().await?)
-}
-
-#[zk_lock(path = "/accounts/{id}", until_commit = tx)]
-async fn deposit_until_commit(tx: &mut PgConnection, id: i64) -> Result<()> {
-    work::deposit(tx, id).await
 }
 
 #[zk_lock(path = "/accounts/{id}", transactional)]
@@ -148,6 +158,6 @@ async fn pay_on_mysql(id: i64, #[tx] tx: &mut MySqlConnection) -> Result<()> {
 }
 
 #[zk_lock(path = ["/accounts/{from}", "/accounts/{to}"], transactional)]
-async fn transfer(from: i64, to: i64, #[tx] tx: &mut PgConnection) -> Result<()> {
+async fn transfer(from: i64, to: i64, #[tx(join)] tx: &mut PgConnection) -> Result<()> {
     work::move_money(tx, from, to).await
 }

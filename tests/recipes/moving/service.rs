@@ -1,6 +1,9 @@
 //! A service with one account, whose instances can run any release.
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{
+    OnceLock,
+    atomic::{AtomicI64, Ordering},
+};
 
 use redis::{AsyncConnectionConfig, aio::MultiplexedConnection};
 use sqlx::{AssertSqlSafe, MySql, MySqlPool, PgPool, pool::PoolOptions};
@@ -8,7 +11,7 @@ use zklock::{Locks, LocksBuilder, TestClock};
 use zklock_fixtures::{Outcome, empty, pause, soon, until, with_long_limits};
 use zklock_testkit::{Proxy, Redis, Request};
 
-use super::{releases::OldLock, work::Interruption};
+use super::{recipes::get_lock::ClosingPool, releases::OldLock, work::Interruption};
 
 pub(crate) const POOL_SIZE: u32 = 3;
 
@@ -30,6 +33,7 @@ pub(crate) struct Instance {
     pub(crate) locks: Locks,
     pub(crate) redis: MultiplexedConnection,
     pool: Pool,
+    closing_pool: OnceLock<ClosingPool>,
 }
 
 pub(crate) enum Store<'a> {
@@ -63,7 +67,14 @@ impl Service {
                 Store::Memory(clock) => with_long_limits("memory:").test_clock(clock),
             };
             let locks = pool.add_to(builder).await?;
-            Ok(Instance { old_lock, account, locks, redis: redis.clone(), pool })
+            Ok(Instance {
+                old_lock,
+                account,
+                locks,
+                redis: redis.clone(),
+                pool,
+                closing_pool: OnceLock::new(),
+            })
         };
         let proxy = Proxy::start(&url).await?;
         let first = instance(Pool::open(&proxy.url(&url))?).await?;
@@ -121,13 +132,11 @@ impl Service {
         self.pool.number(blocked).await
     }
 
-    /// Waits until a call is blocked in the database, in the path's queue or in its waiting room.
+    /// Waits until a call is blocked in the database or in the path's queue.
     pub(crate) async fn until_a_call_waits(&self) -> Outcome {
-        let entries = async |path: String| self.second.locks.inspect(path).await.map_or(0, |all| all.len());
         until("a waiting call", async || {
             self.blocked_sessions().await.is_ok_and(|count| count > 0)
-                || entries(self.path()).await > 1
-                || entries(format!("{} (waiting)", self.path())).await > 0
+                || self.second.locks.inspect(self.path()).await.is_ok_and(|entries| entries.len() > 1)
         })
         .await
     }
@@ -146,6 +155,10 @@ impl Instance {
     pub(crate) fn mysql(&self) -> &MySqlPool {
         let Pool::MySql(pool) = &self.pool else { panic!("this service runs on PostgreSQL") };
         pool
+    }
+
+    pub(crate) fn closing_pool(&self) -> &ClosingPool {
+        self.closing_pool.get_or_init(|| ClosingPool::beside(self.mysql()))
     }
 }
 

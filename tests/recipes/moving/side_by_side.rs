@@ -85,16 +85,25 @@ async fn a_session_lock_moves_at_repeatable_read_without_a_lost_update() -> Outc
         service.overlap(first.deposit(Old), second.deposit_at_repeatable_read()).await??;
         service.overlap(first.deposit_at_repeatable_read(), second.deposit(Old)).await??;
         service.overlap(first.deposit_at_repeatable_read(), second.deposit(Final)).await??;
-
-        // Only zklock makes this call wait, so its snapshot is outdated. The error must not come from the body.
-        let error =
-            service.overlap(first.deposit(Final), second.deposit_at_repeatable_read()).await?.unwrap_err();
-        assert!(error.downcast_ref().is_some_and(zklock::Error::is_retryable), "{error:?}");
-        second.deposit_at_repeatable_read().await?;
+        service.overlap(first.deposit(Final), second.deposit_at_repeatable_read()).await??;
 
         assert_eq!(service.balance().await?, 8);
         service.stop().await;
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn advisory_locks_move_in_the_applications_transaction_without_a_lost_update() -> Outcome {
+    let service = Service::start(OldLock::AdvisoryTransaction, Store::Database).await?;
+    let Service { first, second, .. } = &service;
+    for neighbour in [Old, Final] {
+        service.overlap(first.deposit(neighbour), second.deposit_in_own_transaction()).await??;
+        service.overlap(first.deposit_in_own_transaction(), second.deposit(neighbour)).await??;
+    }
+
+    assert_eq!(service.balance().await?, 8);
+    service.stop().await;
     Ok(())
 }
 

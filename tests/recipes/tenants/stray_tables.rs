@@ -215,14 +215,9 @@ async fn order(locks: &Locks, tenant: &str, first: &str, #[tx] tx: &mut PgConnec
     path = "/{tenant}/payments",
     once(name = "pay_joined", key = "{tenant}"),
     locks = locks,
-    transactional(pool = outer)
+    transactional
 )]
-async fn pay_joined(
-    locks: &Locks,
-    tenant: &str,
-    outer: &mut PgConnection,
-    #[tx] tx: &mut PgConnection,
-) -> Outcome<i64> {
+async fn pay_joined(locks: &Locks, tenant: &str, #[tx(join)] tx: &mut PgConnection) -> Outcome<i64> {
     Ok(sqlx::query_scalar("INSERT INTO payments DEFAULT VALUES RETURNING id").fetch_one(tx).await?)
 }
 

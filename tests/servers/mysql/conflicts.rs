@@ -1,12 +1,14 @@
 //! With `innodb_snapshot_isolation`, MariaDB rolls back a transaction that locks a row which has changed since
 //! its snapshot. zklock's own rows must never cause that, and a body's conflict must be reported honestly.
+//!
+//! Such a transaction has a snapshot, so its inner calls lock only paths that the outer call holds.
 
-use std::{ops::Range, time::Duration};
+use std::ops::Range;
 
 use anyhow::{Context as _, Result};
 use zklock::{
-    Error, Locks, Source,
-    sqlx::{Connection as _, MySql, MySqlConnection, MySqlPool, Transaction, raw_sql},
+    Error, Locks,
+    sqlx::{MySql, MySqlConnection, MySqlPool, Transaction, raw_sql},
     zk_lock,
 };
 use zklock_fixtures::PATIENCE;
@@ -61,29 +63,27 @@ impl SnapshotShop {
 
     async fn call(&self, inner: Inner, steps: &[&'static str], tx: &mut MySqlConnection) -> Result<()> {
         match inner {
-            Inner::Connection => Box::pin(self.with_connection(tx, 0..1, steps)).await,
-            Inner::Transaction => Box::pin(self.with_transaction(tx, steps)).await,
+            Inner::Connection => Box::pin(self.with_connection(0..1, steps, tx)).await,
+            Inner::Transaction => Box::pin(self.with_transaction(steps, tx)).await,
             Inner::Kept => Box::pin(self.kept(tx, steps)).await,
         }
     }
 
-    #[zk_lock(path = ["/items/{id}" for id in ids], locks = self.locks, transactional(pool = source))]
+    #[zk_lock(path = ["/items/{id}" for id in ids], locks = self.locks, transactional)]
     async fn with_connection(
         &self,
-        source: impl Source<'_, MySql>,
         ids: Range<u32>,
         steps: &[&'static str],
-        #[tx] tx: &mut MySqlConnection,
+        #[tx(join)] tx: &mut MySqlConnection,
     ) -> Result<()> {
         self.run(steps, tx).await
     }
 
-    #[zk_lock(path = "/items/0", locks = self.locks, transactional(pool = source))]
+    #[zk_lock(path = "/items/0", locks = self.locks, transactional)]
     async fn with_transaction(
         &self,
-        source: impl Source<'_, MySql>,
         steps: &[&'static str],
-        #[tx] tx: &mut Transaction<'_, MySql>,
+        #[tx(join)] tx: &mut Transaction<'_, MySql>,
     ) -> Result<()> {
         self.run(steps, tx).await
     }
@@ -93,26 +93,35 @@ impl SnapshotShop {
         self.run(steps, tx).await
     }
 
-    #[zk_lock(path = "/items/0", locks = self.locks, transactional(pool = source), once(name = "once", key = "{key}", keep = "1h", skip(source)))]
-    async fn once(
-        &self,
-        source: impl Source<'_, MySql>,
-        key: u32,
-        #[tx] tx: &mut MySqlConnection,
-    ) -> Result<()> {
+    #[zk_lock(path = "/items/0", once(name = "once", key = "{key}", keep = "1h"), locks = self.locks, transactional)]
+    async fn once(&self, key: u32, #[tx(join)] tx: &mut MySqlConnection) -> Result<()> {
         self.run(&[LOG], tx).await
     }
 
-    #[zk_lock(path = "/items/0", locks = self.locks, until_commit = tx, once(name = "sell_until_commit", skip(tx)))]
-    async fn sell_until_commit(&self, tx: &mut MySqlConnection) -> Result<()> {
-        self.run(&[READ, SELL], tx).await
+    /// Runs `body` in the transaction of an outer call that holds the path of the inner calls.
+    async fn outer<T>(&self, body: impl AsyncFnOnce(&mut MySqlConnection) -> Result<T>) -> Result<T> {
+        Box::pin(self.locks.mutex("/items/0").transaction(body)).await
     }
 
-    /// Takes the snapshot of `tx`, and then lets another holder of the paths `ids` commit.
-    async fn fall_behind(&self, ids: Range<u32>, tx: &mut MySqlConnection) -> Result<()> {
-        self.run(&[READ], tx).await?;
-        let shop = self.clone();
-        tokio::spawn(async move { shop.with_connection(&shop.pool, ids, &[]).await }).await?
+    /// Runs an outer call that takes its snapshot, runs `before`, and ignores the failure of its inner call.
+    /// Returns the errors of the inner and of the outer call.
+    async fn ignore_failure(
+        &self,
+        before: &[&'static str],
+        inner: Inner,
+        steps: &[&'static str],
+    ) -> Result<(anyhow::Error, anyhow::Error)> {
+        let mut ignored = None;
+        let body = async |tx: &mut MySqlConnection| {
+            self.run(&[READ], tx).await?;
+            self.run(before, tx).await?;
+            ignored = self.call(inner, steps, tx).await.err();
+            Ok(())
+        };
+        let result = self.outer(body).await;
+
+        let ignored = ignored.with_context(|| format!("{steps:?} has not failed: {result:?}"))?;
+        Ok((ignored, result.err().with_context(|| format!("the outer call has committed after {steps:?}"))?))
     }
 
     async fn logged(&self) -> Result<String> {
@@ -132,80 +141,53 @@ impl SnapshotShop {
 
 #[tokio::test]
 async fn newer_fence_rows_and_records_do_not_end_a_transaction() -> Result<()> {
+    const EXPIRE: &str = "UPDATE zklock_once SET expires_at = IF(once_key = '0', '2000-01-01', '2037-01-01')";
+
     for setup in ["DO 0", "SET autocommit = 0", "SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE"] {
         let shop = SnapshotShop::open(setup).await?;
-        shop.once(&shop.pool, 0).await?;
-        shop.once(&shop.pool, 1).await?;
-        let mut tx = shop.pool.begin().await?;
-        shop.fall_behind(20..32, &mut tx).await?;
-        sql(&shop.url, "UPDATE zklock_once SET expires_at = IF(once_key = '0', '2000-01-01', '2037-01-01')")
-            .await?;
-        // These calls find an expired record, a valid one and none.
-        for key in 0..3 {
-            shop.once(&mut *tx, key).await.context(setup)?;
-        }
-        shop.with_connection(&mut *tx, 1..20, &[LOG]).await.context(setup)?;
-        // Only SERIALIZABLE has no snapshot that these rows could outdate.
-        let outdated = shop.with_connection(&mut *tx, 20..40, &[]).await;
-        assert_eq!(outdated.is_ok(), setup.ends_with("SERIALIZABLE"), "{setup}: {outdated:?}");
-        tx.commit().await?;
+        shop.once(0, &shop.pool).await?;
+        shop.once(1, &shop.pool).await?;
+
+        let body = async |tx: &mut MySqlConnection| {
+            shop.run(&[READ], tx).await?;
+            let other = shop.clone();
+            tokio::spawn(async move { other.with_connection(20..32, &[], &other.pool).await }).await??;
+            sql(&shop.url, EXPIRE).await?;
+
+            // These calls find an expired record, a valid one and none.
+            for key in 0..3 {
+                shop.once(key, &mut *tx).await?;
+            }
+            shop.with_connection(1..20, &[LOG], &mut *tx).await?;
+
+            let late = shop.with_connection(20..40, &[LOG], tx).await.unwrap_err();
+            assert!(matches!(late.downcast_ref(), Some(Error::Config { .. })), "{setup}: {late}");
+            anyhow::Ok(())
+        };
+        let paths = (0..20).map(|id| format!("/items/{id}"));
+        Box::pin(shop.locks.all(paths).transaction(body)).await.context(setup)?;
+
         assert_eq!(shop.logged().await?, "5", "{setup}");
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn a_sweep_does_not_end_a_transaction_that_inserts_its_own_fence_row() -> Result<()> {
-    let shop = SnapshotShop::open("DO 0").await?;
-    shop.with_connection(&shop.pool, 0..1, &[]).await?;
-    let without_pool =
-        SnapshotShop { locks: Locks::builder(&shop.url).default_timeout(PATIENCE).await?, ..shop.clone() };
-    let mut tx = shop.pool.begin().await?;
-    shop.run(&[READ], &mut tx).await?;
-    assert_eq!(shop.locks.clean_fence(&shop.pool, Duration::ZERO).await?, 1);
-    without_pool.with_connection(&mut *tx, 0..2, &[LOG]).await?;
-    tx.commit().await?;
-    assert_eq!(shop.logged().await?, "1");
-    Ok(())
-}
-
-#[tokio::test]
-async fn g02_an_outdated_snapshot_is_refused_although_the_written_row_is_new() -> Result<()> {
-    let shop = SnapshotShop::open("DO 0").await?;
-    shop.with_connection(&shop.pool, 0..1, &[]).await?;
-    for ids in [5..6, 0..12] {
-        let mut tx = shop.pool.begin().await?;
-        shop.fall_behind(5..6, &mut tx).await?;
-        let error = shop.with_connection(&mut *tx, ids, &[READ, LOG]).await.unwrap_err();
-        assert!(matches!(error.downcast_ref(), Some(Error::Database { .. })), "{error}");
-        tx.commit().await?;
-    }
-    assert_eq!(shop.logged().await?, "0");
-    Ok(())
-}
-
-#[tokio::test]
 async fn g12_a_conflict_that_a_body_passes_on_is_retryable_and_raises_no_alarm() -> Result<()> {
-    let (shop, steps) = (&SnapshotShop::open("DO 0").await?, &[LOG, READ, SELL]);
-    sql(&shop.url, zklock::once_table_sql::<MySql>()).await?;
+    let shop = &SnapshotShop::open("DO 0").await?;
+    let steps = &[LOG, READ, SELL];
+
     for error in [
-        shop.known_failure(async || shop.with_connection(&shop.pool, 0..1, steps).await).await?,
-        shop.known_failure(async || shop.with_transaction(&shop.pool, steps).await).await?,
-        shop.known_failure(async || shop.sell_until_commit(&mut *shop.pool.begin().await?).await).await?,
+        shop.known_failure(async || shop.with_connection(0..1, steps, &shop.pool).await).await?,
+        shop.known_failure(async || shop.with_transaction(steps, &shop.pool).await).await?,
     ] {
         assert!(zklock::is_retryable(&*error), "{error}");
     }
+
     for inner in [Inner::Connection, Inner::Transaction, Inner::Kept] {
-        for is_stale in [false, true] {
-            let body = async |tx: &mut MySqlConnection| {
-                shop.fall_behind(if is_stale { 0..1 } else { 1..2 }, tx).await?;
-                shop.call(inner, steps, tx).await
-            };
-            let call = async || Box::pin(shop.locks.mutex("/orders/1").transaction(body)).await;
-            let error = shop.known_failure(call).await?;
-            assert!(zklock::is_retryable(&*error), "{inner:?}: {error}");
-            assert_eq!(error.is::<Error>(), is_stale, "{inner:?}: {error}");
-        }
+        let call = async || shop.outer(async |tx| shop.call(inner, steps, tx).await).await;
+        let error = shop.known_failure(call).await?;
+        assert!(zklock::is_retryable(&*error) && !error.is::<Error>(), "{inner:?}: {error}");
     }
     assert_eq!(shop.logged().await?, "0");
     Ok(())
@@ -228,37 +210,33 @@ async fn g12_a_conflict_in_a_nested_call_hides_no_write_that_has_survived() -> R
     for [before, inside, after] in cases {
         let body = async |tx: &mut MySqlConnection| {
             shop.run(before, tx).await?;
-            shop.fall_behind(1..2, tx).await?;
+            shop.run(&[READ], tx).await?;
             let result = shop.call(Inner::Connection, inside, tx).await;
             shop.run(after, tx).await.and(result)
         };
-        Box::pin(shop.locks.mutex("/orders/1").transaction(body)).await.unwrap_err();
+        shop.outer(body).await.unwrap_err();
         assert!(shop.outcomes.take().contains(&"unknown".to_owned()), "{before:?}, {inside:?}, {after:?}");
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn after_a_conflict_the_next_statement_fails_and_the_caller_cannot_write() -> Result<()> {
+async fn g12_after_a_conflict_the_outer_body_can_neither_write_nor_commit() -> Result<()> {
     for setup in ["DO 0", "SET autocommit = 0"] {
         let shop = SnapshotShop::open(setup).await?;
-        let mut connection = shop.pool.acquire().await?;
-        for (inner, goes_on) in
-            [(Inner::Connection, false), (Inner::Transaction, false), (Inner::Connection, true)]
-        {
-            let mut tx = connection.begin().await?;
-            shop.fall_behind(1..2, &mut tx).await?;
-            let error = shop.call(inner, &[SELL], &mut tx).await.unwrap_err();
-            assert!(zklock::is_retryable(&*error), "{error}");
-            if goes_on {
-                shop.run(&[LOG, LOG], &mut tx).await.unwrap_err();
-            }
-            assert_eq!(
-                tx.rollback().await.map_err(|error| zklock::is_retryable(&error)),
-                if goes_on { Ok(()) } else { Err(true) }
-            );
+        for inner in [Inner::Connection, Inner::Transaction] {
+            let body = async |tx: &mut MySqlConnection| {
+                shop.run(&[LOG, READ], tx).await?;
+                let error = shop.call(inner, &[SELL], tx).await.unwrap_err();
+                assert!(zklock::is_retryable(&*error), "{setup}, {inner:?}: {error}");
+
+                shop.run(&[LOG, LOG], tx).await.unwrap_err();
+                Ok(())
+            };
+            assert!(shop.outer(body).await.is_err(), "{setup}, {inner:?}");
         }
-        shop.run(&[LOG, "COMMIT"], &mut connection).await?;
+
+        shop.with_connection(0..1, &[LOG], &shop.pool).await?;
         assert_eq!(shop.logged().await?, "1", "{setup}");
     }
     Ok(())
@@ -269,10 +247,8 @@ async fn g12_the_caller_cannot_commit_after_a_body_has_removed_its_savepoint() -
     for setup in ["DO 0", "SET autocommit = 0"] {
         let shop = SnapshotShop::open(setup).await?;
         for step in ["TRUNCATE items", "ROLLBACK", "ROLLBACK TO SAVEPOINT earlier"] {
-            let mut tx = shop.pool.begin().await?;
-            shop.run(&[LOG, "SAVEPOINT earlier"], &mut tx).await?;
-            shop.call(Inner::Connection, &[step, LOG], &mut tx).await.unwrap_err();
-            assert!(tx.commit().await.is_err(), "{setup}; {step}");
+            let before = &[LOG, "SAVEPOINT earlier"];
+            shop.ignore_failure(before, Inner::Connection, &[step, LOG]).await.context(setup)?;
         }
     }
     Ok(())
@@ -282,11 +258,8 @@ async fn g12_the_caller_cannot_commit_after_a_body_has_removed_its_savepoint() -
 async fn g12_the_caller_cannot_commit_after_a_conflict_beside_a_committed_write() -> Result<()> {
     let shop = SnapshotShop::open("DO 0").await?;
     for steps in [&[READ, LOG, "COMMIT", "BEGIN", READ, SELL][..], &[READ, SELL, LOG]] {
-        let mut tx = shop.pool.begin().await?;
-        shop.fall_behind(1..2, &mut tx).await?;
-        assert!(shop.call(Inner::Connection, steps, &mut tx).await.is_err(), "{steps:?}");
-        let refusal = tx.commit().await.unwrap_err();
-        assert!(!zklock::is_retryable(&refusal), "{steps:?}: {refusal}");
+        let (_, refusal) = shop.ignore_failure(&[], Inner::Connection, steps).await?;
+        assert!(!zklock::is_retryable(&*refusal), "{steps:?}: {refusal}");
     }
     Ok(())
 }
@@ -297,12 +270,9 @@ async fn g12_a_conflict_in_a_savepoint_keeps_the_error_of_the_body_and_allows_no
     let shop = SnapshotShop::open("DO 0").await?;
     let in_savepoint = &["SAVEPOINT own", READ, SELL, "ROLLBACK TO SAVEPOINT own"][..];
     for (inner, steps) in [(Inner::Connection, in_savepoint), (Inner::Transaction, &[SELL, LOG])] {
-        let mut tx = shop.pool.begin().await?;
-        shop.fall_behind(1..2, &mut tx).await?;
-        let error = shop.call(inner, steps, &mut tx).await.unwrap_err();
+        let (error, _) = shop.ignore_failure(&[], inner, steps).await?;
         assert!(error.is::<zklock::sqlx::Error>(), "{inner:?}: {error}");
         assert!(shop.outcomes.take().contains(&"unknown".to_owned()), "{inner:?}");
-        assert!(tx.commit().await.is_err(), "{inner:?}");
     }
     Ok(())
 }

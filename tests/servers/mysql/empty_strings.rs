@@ -14,6 +14,7 @@ use zklock_testkit::MariaDb;
 use super::{
     Connection, Shop,
     account::{FORMS, Form, call_in, own, own_once},
+    open::{Open, read_committed},
 };
 
 /// Returns a shop with its locks in memory, and one with its locks in the database. Neither has a fence row yet.
@@ -37,7 +38,7 @@ async fn connect(url: &str) -> Outcome<MySqlPool> {
 
 #[tokio::test]
 async fn calls_commit_their_own_transactions() -> Outcome {
-    #[zk_lock(path = ["/a", "/b"], retry = 1, locks = shop.locks, transactional)]
+    #[zk_lock(path = ["/a", "/b"], retry = 1, locks = shop.locks, transactional(isolation = "read committed"))]
     async fn transfer(shop: &Shop, id: i64, #[tx] tx: &mut Connection) -> Result<(), Problem> {
         call_in(shop, Form::Joined, tx, id, Then::Return).await
     }
@@ -58,15 +59,15 @@ async fn calls_commit_their_own_transactions() -> Outcome {
 async fn g01_calls_in_open_transactions_exclude_each_other() -> Outcome {
     for form in FORMS {
         for shop in shops().await? {
-            let mut holder = shop.pool.begin().await?;
-            call_in(&shop, form, &mut holder, 1, Then::Return).await?;
+            let write = async |tx: &mut Connection| Ok(call_in(&shop, form, tx, 1, Then::Return).await?);
+            let holder = Open::after(&shop.locks, write).await?;
 
-            let mut waiter = shop.pool.begin().await?;
-            let refused = call_in(&shop, form, &mut waiter, 2, Then::Return).await;
-            assert!(matches!(refused, Err(Problem::Lock(Error::Busy { .. }))), "{form:?}: {refused:?}");
-
-            write_and(&mut *waiter, 3, Then::Return).await?;
-            waiter.commit().await?;
+            let waiter = async |tx: &mut Connection| {
+                let refused = call_in(&shop, form, tx, 2, Then::Return).await;
+                assert!(matches!(refused, Err(Problem::Lock(Error::Busy { .. }))), "{form:?}: {refused:?}");
+                Ok(write_and(tx, 3, Then::Return).await?)
+            };
+            read_committed(&shop.locks, waiter).await?;
             holder.commit().await?;
             assert!(shop.is_written(1).await? && !shop.is_written(2).await? && shop.is_written(3).await?);
         }

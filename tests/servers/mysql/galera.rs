@@ -5,7 +5,7 @@ use anyhow::Result;
 use tokio::sync::OnceCell;
 use zklock::{
     Error, is_retryable, may_have_committed,
-    sqlx::{self, MySql, Transaction, mysql::MySqlPoolOptions},
+    sqlx::{self, MySql, Transaction},
     zk_lock,
 };
 use zklock_fixtures::{SOON, with_long_limits};
@@ -14,11 +14,13 @@ use zklock_testkit::{MariaDb, Proxy, Request, Rule, wait_until};
 use super::{
     Connection, Shop,
     inner::{Inner, Order, copies, create_tables, insert},
+    pool_of,
 };
 
 const STATEMENT_WITH_WARNING: &str = "DO CAST('text' AS SIGNED)";
 const STATEMENT_WITH_ERROR: &str = "DO no_such_column";
 const WRITE_TO_JOURNAL: &str = "INSERT INTO journal VALUES (1)";
+const READ_COMMITTED: &str = "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED";
 
 /// The transaction in which a transfer runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,9 +31,9 @@ enum Outer {
     WithRetry,
     /// The same as `WithRetry`, but with `once` and a nested `Transaction`.
     WithRetryAndOnce,
-    /// The application begins the transaction, and goes on after an error of the inner call. It stops only
-    /// after a conflict in a statement of its own.
-    Application,
+    /// The transaction has no lock of its own, and its body goes on after an error of the inner call. The body stops
+    /// only after a conflict in a statement of its own.
+    WithoutLock,
 }
 
 /// What happens to the inner call, apart from the migration.
@@ -42,8 +44,6 @@ enum Situation {
     LockHeld,
     /// The key of `once` has a stored result.
     Repeat,
-    /// Another holder of the inner lock has committed since the transaction's snapshot.
-    OldSnapshot,
     /// The statement before the call, and that of its body, each leave a warning. The server lists the conditions of
     /// the previous statement together with a conflict.
     Warnings,
@@ -63,25 +63,33 @@ struct Transfer {
     inner: Option<(Inner, Situation)>,
 }
 
-async fn open(stores_locks: bool) -> Result<Shop> {
+async fn shared_node() -> Result<&'static MariaDb> {
     static NODE: OnceCell<MariaDb> = OnceCell::const_new();
 
-    let node = NODE.get_or_try_init(|| MariaDb::builder().galera().start()).await?;
-    open_on(node, stores_locks).await
+    Ok(NODE.get_or_try_init(|| MariaDb::builder().galera().start()).await?)
+}
+
+/// Opens a shop at the server's default level, which allows no inner locks.
+async fn open(stores_locks: bool) -> Result<Shop> {
+    open_on(shared_node().await?, stores_locks, "DO 0").await
+}
+
+async fn open_for_inner_locks() -> Result<Shop> {
+    open_on(shared_node().await?, false, READ_COMMITTED).await
 }
 
 /// Opens a shop with the non-transactional table `journal`, which affects all databases of `node`.
 async fn open_with_journal(node: &MariaDb) -> Result<Shop> {
-    let shop = open_on(node, false).await?;
+    let shop = open_on(node, false, READ_COMMITTED).await?;
     sqlx::raw_sql("CREATE TABLE journal (id int) ENGINE = MyISAM").execute(&shop.direct).await?;
     Ok(shop)
 }
 
-async fn open_on(node: &MariaDb, stores_locks: bool) -> Result<Shop> {
+async fn open_on(node: &MariaDb, stores_locks: bool, setup: &str) -> Result<Shop> {
     let url = node.create_database("galera").await?;
     let direct = create_tables(&url).await?;
     let proxy = Proxy::start(&url).await?;
-    let pool = MySqlPoolOptions::new().connect(&proxy.url(&url)).await?;
+    let pool = pool_of(10, &proxy.url(&url), setup).await?;
     let locks = with_long_limits(if stores_locks { &url } else { "memory:" }).pool(pool.clone()).await?;
     Ok(Shop { direct, proxy: Some(proxy), ..Shop::at(&url, locks, pool)? })
 }
@@ -114,15 +122,18 @@ async fn migrate_before_each_request(
 async fn migrate_before_request(shop: &Shop, transfer: Transfer, nth: u64) -> Result<(Result<()>, bool)> {
     let request = shop.proxy().hold_request(Request::Any, nth);
     let result = with_migration_at(shop, &request, make_transfer(shop, transfer)).await?;
-
-    // The cleanup after a call must not count as the first request of the next one.
-    let is_idle = async || shop.pool.num_idle() == shop.pool.size() as usize;
-    wait_until(SOON, "the connections to return to the pool", is_idle).await?;
+    wait_for_cleanup(shop).await?;
 
     // An unused rule would take the place of the next transfer's rule.
     shop.proxy().heal()?;
     assert_eq!(request.has_fired(), request.seen() >= nth, "{transfer:?}, request {nth}");
     Ok((result, request.has_fired()))
+}
+
+/// Waits for the cleanup after a call, which must not count as the first request of the next one.
+async fn wait_for_cleanup(shop: &Shop) -> Result<()> {
+    let is_idle = async || shop.pool.num_idle() == shop.pool.size() as usize;
+    Ok(wait_until(SOON, "the connections to return to the pool", is_idle).await?)
 }
 
 /// Awaits `call`, and alters the table of the entries while the proxy holds `request`.
@@ -150,7 +161,7 @@ async fn make_transfer(shop: &Shop, transfer: Transfer) -> Result<()> {
         Outer::Careless => Box::pin(careless(shop, transfer)).await,
         Outer::WithRetry => Box::pin(with_retry(shop, transfer)).await,
         Outer::WithRetryAndOnce => Box::pin(with_retry_and_once(shop, transfer)).await,
-        Outer::Application => Box::pin(in_application(shop, transfer)).await,
+        Outer::WithoutLock => Box::pin(without_lock(shop, transfer)).await,
     }
 }
 
@@ -188,17 +199,16 @@ async fn careful_body(shop: &Shop, transfer: Transfer, tx: &mut Connection) -> R
     Ok(insert(tx, -transfer.id).await?)
 }
 
-async fn in_application(shop: &Shop, transfer: Transfer) -> Result<()> {
-    let mut tx = shop.pool.begin().await?;
-    insert(&mut tx, transfer.id).await?;
-    if let Err(error) = call_inner(shop, transfer, &mut tx).await
+#[zklock::transactional(locks = shop.locks)]
+async fn without_lock(shop: &Shop, transfer: Transfer, #[tx] tx: &mut Connection) -> Result<()> {
+    insert(tx, transfer.id).await?;
+    if let Err(error) = call_inner(shop, transfer, tx).await
         && error.downcast_ref::<sqlx::Error>().is_some_and(|error| is_retryable(error))
     {
         return Err(error);
     }
 
-    insert(&mut tx, -transfer.id).await?;
-    Ok(tx.commit().await?)
+    Ok(insert(tx, -transfer.id).await?)
 }
 
 async fn call_inner(shop: &Shop, transfer: Transfer, tx: &mut Connection) -> Result<()> {
@@ -222,12 +232,6 @@ async fn call_inner(shop: &Shop, transfer: Transfer, tx: &mut Connection) -> Res
     if situation == Situation::EarlierSurvivingWrite {
         sqlx::raw_sql(WRITE_TO_JOURNAL).execute(&mut *tx).await?;
     }
-    if situation == Situation::OldSnapshot {
-        let mut other = shop.direct.begin().await?;
-        Inner::Joined.call(order, &mut other).await?;
-        sqlx::raw_sql("SELECT * FROM entries LIMIT 1").execute(&mut *tx).await?;
-        other.commit().await?;
-    }
     inner.call(order, tx).await
 }
 
@@ -243,12 +247,12 @@ fn is_true(transfer: Transfer, result: &Result<()>, debits: usize, credits: usiz
 /// Puts the migration before each request of each of the transfers with an `inner` call.
 async fn check(shop: &Shop, outer: Outer, inner: &[Option<(Inner, Situation)>]) -> Result<()> {
     let _holder = shop.locks.mutex("/inner/held").ignore_transactions().timeout(None).acquire().await?;
-    let mut first = shop.direct.begin().await?;
     if let Some(Some((inner, _))) = inner.first() {
         // This stores the result for `Situation::Repeat`.
-        inner.call(Order::new(&shop.locks, "free", 0), &mut first).await?;
+        let order = Order::new(&shop.locks, "free", 0);
+        Box::pin(shop.locks.transaction(async |tx: &mut Connection| inner.call(order, tx).await)).await?;
+        wait_for_cleanup(shop).await?;
     }
-    first.commit().await?;
 
     let mut id = 0;
     let mut wrong = Vec::new();
@@ -261,37 +265,37 @@ async fn check(shop: &Shop, outer: Outer, inner: &[Option<(Inner, Situation)>]) 
 }
 
 fn every_inner_call() -> Vec<Option<(Inner, Situation)>> {
-    Inner::ALL.into_iter().map(|inner| Some((inner, Situation::Success))).chain([None]).collect()
+    // On MariaDB, this form has no `once`, and is the same as `UntilCommit`.
+    let forms = Inner::ALL.into_iter().filter(|&inner| inner != Inner::UntilCommitOnce);
+    forms.map(|inner| Some((inner, Situation::Success))).chain([None]).collect()
 }
 
 #[tokio::test]
 async fn g12_no_write_commits_after_a_conflict_that_the_body_has_ignored() -> Result<()> {
-    check(&open(false).await?, Outer::Careless, &every_inner_call()).await?;
+    check(&open_for_inner_locks().await?, Outer::Careless, &every_inner_call()).await?;
     check(&open(true).await?, Outer::Careless, &[None]).await
 }
 
 #[tokio::test]
 async fn retry_repeats_a_conflict_at_any_request() -> Result<()> {
-    check(&open(false).await?, Outer::WithRetry, &every_inner_call()).await?;
+    check(&open_for_inner_locks().await?, Outer::WithRetry, &every_inner_call()).await?;
     check(&open(false).await?, Outer::WithRetryAndOnce, &[None]).await?;
     check(&open(true).await?, Outer::WithRetry, &[None]).await?;
     check(&open(true).await?, Outer::WithRetryAndOnce, &[None]).await
 }
 
 #[tokio::test]
-async fn g12_a_call_does_not_hide_a_conflict_from_the_application() -> Result<()> {
-    use Situation::{Declined, FailedStatement, LockHeld, OldSnapshot, Repeat, Success, Warnings};
+async fn g12_a_call_does_not_hide_a_conflict_from_a_transaction_without_a_lock() -> Result<()> {
+    use Situation::{Declined, FailedStatement, LockHeld, Repeat, Success, Warnings};
 
-    let with_once = [Success, Declined, LockHeld, Repeat, Warnings, FailedStatement];
     let calls = [
-        (Inner::Joined, &[Success, Declined, OldSnapshot, Warnings, FailedStatement][..]),
-        (Inner::JoinedOnce, &with_once),
-        (Inner::UntilCommit, &[Success, OldSnapshot, Warnings]),
-        (Inner::UntilCommitOnce, &with_once),
+        (Inner::Joined, &[Success, Declined, Warnings, FailedStatement][..]),
+        (Inner::JoinedOnce, &[Success, Declined, LockHeld, Repeat, Warnings, FailedStatement]),
+        (Inner::UntilCommit, &[Success, Warnings]),
     ];
     for (inner, situations) in calls {
         let calls: Vec<_> = situations.iter().map(|&situation| Some((inner, situation))).collect();
-        check(&open(false).await?, Outer::Application, &calls).await?;
+        check(&open_for_inner_locks().await?, Outer::WithoutLock, &calls).await?;
     }
     Ok(())
 }
@@ -306,7 +310,7 @@ async fn g12_a_conflict_in_an_inner_call_does_not_repeat_a_surviving_write() -> 
 
     let mut transfer = Transfer { id: 0, outer: Outer::WithRetry, inner: None };
     let mut repeated = Vec::new();
-    for inner in [Inner::Joined, Inner::JoinedOnce, Inner::UntilCommitOnce] {
+    for inner in [Inner::Joined, Inner::JoinedOnce] {
         transfer.inner = Some((inner, Situation::SurvivingWrite));
         for nth in 1.. {
             transfer.id += 1;
@@ -326,7 +330,7 @@ async fn g12_a_conflict_in_an_inner_call_does_not_repeat_a_surviving_write() -> 
     // This request claims the key, before the inner body runs.
     let request = shop.proxy().hold_request("INSERT INTO zklock_once", 1);
     transfer.id += 1;
-    transfer.inner = Some((Inner::UntilCommitOnce, Situation::EarlierSurvivingWrite));
+    transfer.inner = Some((Inner::JoinedOnce, Situation::EarlierSurvivingWrite));
     let result = with_migration_at(&shop, &request, make_transfer(&shop, transfer)).await?;
     assert!(request.has_fired() && result.is_err(), "{result:?}");
     assert_eq!(clear_journal().await?.rows_affected(), 1);
@@ -337,55 +341,23 @@ async fn g12_a_conflict_in_an_inner_call_does_not_repeat_a_surviving_write() -> 
 async fn g12_a_non_transactional_table_does_not_let_writes_commit_after_a_conflict() -> Result<()> {
     let node = MariaDb::builder().galera().start().await?;
     let shop = open_with_journal(&node).await?;
-    let mut tx = shop.pool.begin().await?;
-    insert(&mut tx, 1).await?;
 
-    let request = shop.proxy().hold_request("RELEASE SAVEPOINT _sqlx", 1);
-    let call = Inner::Joined.call(Order::new(&shop.locks, "free", 1), &mut tx);
-    assert!(with_migration_at(&shop, &request, call).await?.is_err());
+    let body = async |tx: &mut Connection| {
+        insert(tx, 1).await?;
+        let request = shop.proxy().hold_request("RELEASE SAVEPOINT _sqlx", 1);
+        let call = Inner::Joined.call(Order::new(&shop.locks, "free", 1), tx);
+        assert!(with_migration_at(&shop, &request, call).await?.is_err());
 
-    // The first statement gets the error that the call has left, and the second one reaches the server.
-    insert(&mut tx, -1).await.unwrap_err();
-    let refused = insert(&mut tx, -1).await.unwrap_err();
-    assert!(refused.to_string().contains("READ ONLY"), "{refused}");
-    Ok(())
-}
-
-#[tokio::test]
-async fn g12_the_check_of_the_idle_limit_does_not_hide_a_conflict() -> Result<()> {
-    let shop = open(false).await?;
-    let transfer =
-        Transfer { id: 1, outer: Outer::Application, inner: Some((Inner::UntilCommit, Situation::Success)) };
-
-    // Each `Locks` sends this request only until it has got one reply.
-    let request = shop.proxy().hold_request("@@idle_write_transaction_timeout", 1);
-    let result = with_migration_at(&shop, &request, make_transfer(&shop, transfer)).await?;
-
-    assert!(request.has_fired() && result.is_err());
-    assert_eq!(copies(&shop.direct, -1).await?, 0);
-    Ok(())
-}
-
-#[tokio::test]
-async fn g12_the_wait_for_a_fence_row_does_not_hide_a_conflict() -> Result<()> {
-    let shop = open(false).await?;
-    let mut writer = shop.direct.begin().await?;
-    shop.locks.mutex("/account").until_commit(&mut writer).await?;
-
-    let mut tx = shop.pool.begin().await?;
-    insert(&mut tx, 1).await?;
-    let request = shop.proxy().hold_request("CAST(@@innodb_lock_wait_timeout", 1);
-    let lock = shop.locks.mutex("/account").wait(std::time::Duration::from_millis(1));
-    let credit = lock.transaction_on(&mut tx, async |tx: &mut Connection| anyhow::Ok(insert(tx, -1).await?));
-    let commit = async {
-        request.fired().await?;
-        anyhow::Ok(writer.commit().await?)
+        // The first statement gets the error that the call has left, and the second one reaches the server.
+        insert(tx, -1).await.unwrap_err();
+        let refused = insert(tx, -1).await.unwrap_err();
+        assert!(refused.to_string().contains("READ ONLY"), "{refused}");
+        anyhow::Ok(())
     };
+    let error = Box::pin(shop.locks.transaction(body)).await.unwrap_err();
 
-    let (result, committed) = tokio::join!(with_migration_at(&shop, &request, credit), commit);
-    committed?;
-    assert!(result?.is_err_and(|error| is_retryable(&*error)));
-    assert_eq!(copies(&shop.direct, -1).await?, 0);
+    assert!(error.is::<Error>(), "{error}");
+    assert_eq!((copies(&shop.direct, 1).await?, copies(&shop.direct, -1).await?), (0, 0));
     Ok(())
 }
 

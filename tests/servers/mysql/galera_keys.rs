@@ -9,7 +9,7 @@ use zklock::{
 use zklock_fixtures::{patient, shop::number};
 use zklock_testkit::MariaDb;
 
-use super::Shop;
+use super::{Shop, open::read_committed};
 
 async fn open(node: &MariaDb) -> Result<Shop> {
     let url = node.create_database("keys").await?;
@@ -35,8 +35,8 @@ async fn charge_fee(shop: &Shop, #[tx] tx: &mut MySqlConnection) -> Result<()> {
 }
 
 /// The migration rolls the transaction back, and the conflict answers zklock's next statement.
-#[zk_lock(path = "/orders", once(name = "order_during_migration"), locks = shop.locks, until_commit = tx)]
-async fn order_during_migration(shop: &Shop, tx: &mut MySqlConnection) -> Result<()> {
+#[zk_lock(path = "/orders", once(name = "order_during_migration"), locks = shop.locks, transactional)]
+async fn order_during_migration(shop: &Shop, #[tx(join)] tx: &mut MySqlConnection) -> Result<()> {
     sqlx::raw_sql("INSERT INTO orders VALUES (1)").execute(tx).await?;
     charge_fee(shop).await?;
     sqlx::raw_sql("ALTER TABLE orders COMMENT 'migrated'").execute(&shop.direct).await?;
@@ -54,9 +54,8 @@ async fn order_and_lose_record(shop: &Shop, #[tx] tx: &mut MySqlConnection) -> R
 async fn g12_a_conflict_is_not_retryable_after_an_inner_call_has_committed() -> Result<()> {
     let node = MariaDb::builder().galera().start().await?;
     let shop = open(&node).await?;
-    let mut tx = shop.pool.begin().await?;
-    let error = Box::pin(order_during_migration(&shop, &mut tx)).await.expect_err("the migration has won");
-    drop(tx);
+    let order = read_committed(&shop.locks, async |tx| order_during_migration(&shop, tx).await);
+    let error = Box::pin(order).await.expect_err("the migration has won");
 
     assert_eq!((count(&shop, "orders").await?, count(&shop, "fees").await?), (0, 1), "{error}");
     assert!(may_have_committed(&*error) && !is_retryable(&*error), "{error}");

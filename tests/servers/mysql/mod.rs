@@ -18,6 +18,7 @@ mod location;
 mod lock_store;
 mod neighbours;
 mod new_paths;
+mod open;
 mod outage;
 mod prepared_statements;
 mod restore;
@@ -28,7 +29,6 @@ mod server;
 mod settings;
 mod shortcut;
 mod transactions;
-mod waiters;
 mod wakeups;
 
 use anyhow::Result;

@@ -24,16 +24,17 @@ async fn pay_until_commit(locks: &Locks, key: &str, tx: &mut PgConnection) -> Re
 async fn pay(locks: &Locks, pool: &PgPool, spelling: Spelling, key: &str) -> Result<()> {
     let body = async |_: &mut PgConnection| anyhow::Ok(());
     let once = locks.mutex(format!("/records/{key}")).once("pay", key);
-    if let Spelling::Own = spelling {
-        return Box::pin(once.run(pool, body)).await;
-    }
-
-    let mut tx = pool.begin().await?;
     match spelling {
-        Spelling::Joined => Box::pin(once.run(&mut tx, body)).await?,
-        _ => Box::pin(pay_until_commit(locks, key, &mut tx)).await?,
+        Spelling::Own => Box::pin(once.run(pool, body)).await,
+        Spelling::Joined => {
+            Box::pin(locks.transaction(async |tx: &mut PgConnection| once.run(tx, body).await)).await
+        }
+        Spelling::UntilCommit => {
+            let mut tx = pool.begin().await?;
+            Box::pin(pay_until_commit(locks, key, &mut tx)).await?;
+            Ok(tx.commit().await?)
+        }
     }
-    Ok(tx.commit().await?)
 }
 
 #[tokio::test]
@@ -47,7 +48,9 @@ async fn a_table_that_a_concurrent_call_has_created_does_not_count_as_dropped() 
         let proxy = Proxy::start(&url).await?;
         let pool = PgPool::connect(&proxy.url(&url)).await?;
         sqlx::raw_sql(zklock::fence_table_sql::<sqlx::Postgres>()).execute(&pool).await?;
-        let locks = with_long_limits("memory:").pool(pool.clone()).await?;
+        // The application's transaction needs the locks in its database.
+        let store = if let Spelling::UntilCommit = spelling { &url } else { "memory:" };
+        let locks = with_long_limits(store).pool(pool.clone()).await?;
         // The fence row exists beforehand, so the next rollback follows the error about the table.
         locks.mutex("/records/first").transaction(async |_: &mut PgConnection| anyhow::Ok(())).await?;
 

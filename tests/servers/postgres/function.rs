@@ -108,20 +108,25 @@ async fn a_role_needs_no_privilege_to_create_or_call_the_function() -> Outcome {
 async fn a_joined_call_on_an_existing_row_needs_no_privilege_to_insert() -> Outcome {
     let (_, url) = database().await?;
     let pool = PgPoolOptions::new().max_connections(1).connect(&url).await?;
-    let locks = Locks::builder("memory:").pool(pool.clone()).await?;
+    let locks = Locks::builder("memory:").pool(pool).default_timeout(PATIENCE).await?;
     touch(&locks, 1).await?;
-    let (mut tx, role) = (pool.begin().await?, name_of(&url));
+
+    let role = name_of(&url);
     let restrict =
         format!("CREATE ROLE {role}; GRANT SELECT, UPDATE ON zklock_fence TO {role}; SET LOCAL ROLE {role}");
-    sqlx::raw_sql(sqlx::AssertSqlSafe(restrict)).execute(&mut *tx).await?;
     let token = async |tx: &mut PgConnection| -> Outcome<Vec<u8>> {
         Ok(sqlx::query_scalar("SELECT token FROM zklock_fence WHERE path = '/accounts/1'")
             .fetch_one(tx)
             .await?)
     };
-    let before = token(&mut tx).await?;
-    assert!(locks.mutex("/accounts/1").timeout(None).transaction_on(&mut tx, token).await? > before);
-    Ok(())
+
+    let body = async |tx: &mut PgConnection| {
+        sqlx::raw_sql(sqlx::AssertSqlSafe(restrict)).execute(&mut *tx).await?;
+        let before = token(tx).await?;
+        assert!(locks.mutex("/accounts/1").transaction_on(tx, token).await? > before);
+        Ok(())
+    };
+    Box::pin(locks.transaction(body)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

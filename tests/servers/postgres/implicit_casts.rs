@@ -52,17 +52,3 @@ async fn until_commit_reports_a_taken_path_as_busy() -> Outcome {
     assert!(matches!(result, Err(Error::Busy { .. })), "{result:?}");
     Ok(())
 }
-
-#[tokio::test]
-async fn a_serializable_reader_checks_a_new_path_for_writers() -> Outcome {
-    #[zk_lock(path = "/prices", locks = locks, read, transactional(unfenced, isolation = "serializable"))]
-    async fn read(locks: &Locks, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
-        Ok(())
-    }
-
-    // A writer on another path creates the fence table.
-    let (locks, _) = connect().await?;
-    locks.mutex("/stock").transaction(async |_: &mut PgConnection| Ok::<_, Error>(())).await?;
-
-    Ok(read(&locks).await?)
-}

@@ -1,5 +1,6 @@
 //! At READ COMMITTED, a joined call creates the fence row of a new path in the statement that waits for that row.
 
+use tokio::sync::oneshot;
 use zklock::{
     Error, Locks,
     sqlx::{self, Executor as _, PgConnection, PgPool},
@@ -15,6 +16,11 @@ const RAISE_FLOOR: &str = r"UPDATE zklock_fence SET token = '\xfffe' WHERE path 
 #[zk_lock(path = "/stock/new", locks = locks, transactional, wait = "1s")]
 async fn reserve(locks: &Locks, #[tx(join)] tx: &mut PgConnection) -> Outcome<String> {
     Ok(sqlx::query_scalar("SHOW lock_timeout").fetch_one(tx).await?)
+}
+
+/// Lets `reserve` join a transaction that zklock has begun.
+async fn reserve_joined(locks: &Locks) -> Outcome<String> {
+    Box::pin(locks.transaction(async |tx: &mut PgConnection| reserve(locks, tx).await)).await
 }
 
 /// Returns a service whose fence table has its floor row.
@@ -33,10 +39,12 @@ async fn count(pool: &PgPool, query: &'static str) -> i64 {
 #[tokio::test]
 async fn the_new_row_has_the_token_and_the_body_keeps_its_lock_timeout() -> Outcome {
     let (locks, pool) = open().await?;
-    let mut tx = pool.begin_with("BEGIN; SET LOCAL lock_timeout = '7s'").await?;
+    let body = async |tx: &mut PgConnection| {
+        tx.execute("SET LOCAL lock_timeout = '7s'").await?;
+        reserve(&locks, tx).await
+    };
 
-    assert_eq!(reserve(&locks, &mut tx).await?, "7s");
-    tx.commit().await?;
+    assert_eq!(Box::pin(locks.transaction(body)).await?, "7s");
 
     let written = "SELECT count(*) FROM zklock_fence WHERE path = '/stock/new' \
                    AND (length(token), length(attempt), length(writer)) = (14, 16, 16)";
@@ -44,19 +52,29 @@ async fn the_new_row_has_the_token_and_the_body_keeps_its_lock_timeout() -> Outc
     Ok(())
 }
 
+/// The second instance has its own locks in memory, so it gets the path as if the first one had lost it.
 #[tokio::test]
 async fn g02_an_uncommitted_new_row_keeps_the_next_holder_out() -> Outcome {
-    let (locks, pool) = open().await?;
-    let mut first = pool.begin().await?;
-    let mut second = pool.begin().await?;
-    reserve(&locks, &mut first).await?;
+    let (first, pool) = open().await?;
+    let second = with_long_limits("memory:").pool(pool).await?;
+    let (reserved, has_reserved) = oneshot::channel();
+    let (commit, may_commit) = oneshot::channel();
 
-    let refused: Error = reserve(&locks, &mut second).await.unwrap_err().downcast()?;
-    assert!(matches!(refused, Error::Busy { .. }), "{refused}");
+    let hold = first.transaction(async |tx: &mut PgConnection| {
+        reserve(&first, tx).await?;
+        reserved.send(()).unwrap();
+        anyhow::Ok(may_commit.await?)
+    });
+    let overtake = async {
+        has_reserved.await?;
+        let refused: Error = reserve_joined(&second).await.unwrap_err().downcast()?;
+        assert!(matches!(refused, Error::Busy { .. }), "{refused}");
+        commit.send(()).unwrap();
+        Ok(())
+    };
+    tokio::try_join!(Box::pin(hold), overtake)?;
 
-    first.commit().await?;
-    reserve(&locks, &mut second).await?;
-    Ok(second.commit().await?)
+    reserve_joined(&second).await.map(drop)
 }
 
 #[tokio::test]
@@ -64,7 +82,7 @@ async fn g02_a_new_path_starts_at_the_floor() -> Outcome {
     let (locks, pool) = open().await?;
     pool.execute(RAISE_FLOOR).await?;
 
-    let refused: Error = reserve(&locks, &mut pool.begin().await?).await.unwrap_err().downcast()?;
+    let refused: Error = reserve_joined(&locks).await.unwrap_err().downcast()?;
 
     assert!(matches!(refused, Error::Fenced { .. }), "{refused}");
     Ok(())
@@ -80,7 +98,6 @@ async fn g02_a_floor_that_rises_during_the_insert_rejects_the_holder() -> Outcom
                    CREATE TRIGGER hold_back BEFORE INSERT ON zklock_fence FOR EACH ROW EXECUTE FUNCTION hold_back()";
     pool.execute(trigger).await?;
     let mut sweep = pool.begin_with("BEGIN; SELECT pg_advisory_xact_lock(1)").await?;
-    let mut tx = pool.begin().await?;
 
     let raise = async {
         let waiting = "SELECT count(*) FROM pg_stat_activity \
@@ -89,7 +106,7 @@ async fn g02_a_floor_that_rises_during_the_insert_rejects_the_holder() -> Outcom
         sweep.execute(RAISE_FLOOR).await?;
         anyhow::Ok(sweep.commit().await?)
     };
-    let (refused, raised) = tokio::join!(reserve(&locks, &mut tx), raise);
+    let (refused, raised) = tokio::join!(reserve_joined(&locks), raise);
 
     raised?;
     let refused: Error = refused.unwrap_err().downcast()?;

@@ -129,20 +129,20 @@ fn pool_with_hooks(url: &str, default: &'static str) -> Outcome<PgPool> {
 async fn g14_a_tenants_request_creates_no_second_table_in_any_spelling() -> Outcome {
     let (server, url) = database().await?;
     server.sql(&url, "CREATE SCHEMA acme; CREATE SCHEMA bolt").await?;
-    let instance = async || {
-        let pool = pool_with_hooks(&url, "public")?;
-        Outcome::Ok((with_long_limits("memory:").pool(pool.clone()).await?, pool))
-    };
-    TENANT.scope("acme", pay(&instance().await?.0, 1)).await?;
+    let instance =
+        async || Outcome::Ok(with_long_limits("memory:").pool(pool_with_hooks(&url, "public")?).await?);
+    TENANT.scope("acme", pay(&instance().await?, 1)).await?;
 
-    let (locks, pool) = instance().await?;
+    let locks = instance().await?;
     let request = async {
         assert_second_table(pay(&locks, 1).await);
-        let mut tx = pool.begin().await?;
-        let body = async |_: &mut PgConnection| anyhow::Ok(());
-        assert_second_table(locks.mutex("/a").transaction_on(&mut tx, body).await);
-        assert_second_table(locks.mutex("/a").until_commit(&mut tx).await.map_err(Into::into));
-        Outcome::Ok(tx.commit().await?)
+        let inner_calls = async |tx: &mut PgConnection| {
+            let body = async |_: &mut PgConnection| anyhow::Ok(());
+            assert_second_table(locks.mutex("/a").transaction_on(&mut *tx, body).await);
+            assert_second_table(locks.mutex("/a").until_commit(tx).await.map_err(Into::into));
+            Outcome::Ok(())
+        };
+        locks.transaction(inner_calls).await
     };
     TENANT.scope("bolt", Box::pin(request)).await?;
     assert_eq!(server.sql(&url, TABLES).await?, "acme");

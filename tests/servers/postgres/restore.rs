@@ -136,13 +136,8 @@ async fn touch_inside(locks: &Locks, #[tx] tx: &mut PgConnection) -> Outcome {
     anyhow::bail!("refused: {}, created: {created}", joined.is_err())
 }
 
-#[zk_lock(path = "/accounts/{id}", locks = locks, transactional(pool = outer), timeout = "1m", wait = "1m")]
-async fn touch_joined(
-    locks: &Locks,
-    id: u32,
-    outer: &mut PgConnection,
-    #[tx] tx: &mut PgConnection,
-) -> Outcome {
+#[zk_lock(path = "/accounts/{id}", locks = locks, transactional, timeout = "1m", wait = "1m")]
+async fn touch_joined(locks: &Locks, id: u32, #[tx(join)] tx: &mut PgConnection) -> Outcome {
     sqlx::raw_sql("SELECT 1").execute(tx).await?;
     Ok(())
 }

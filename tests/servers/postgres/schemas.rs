@@ -15,13 +15,8 @@ async fn order(locks: &Locks, id: i64, sets: &str, #[tx] tx: &mut PgConnection) 
     take(locks, tx, id).await
 }
 
-#[zk_lock(path = "/goods/{id}", locks = locks, timeout = "60s", transactional(pool = outer))]
-async fn take(
-    locks: &Locks,
-    outer: &mut PgConnection,
-    id: i64,
-    #[tx] tx: &mut PgConnection,
-) -> Result<(), Problem> {
+#[zk_lock(path = "/goods/{id}", locks = locks, timeout = "60s", transactional)]
+async fn take(locks: &Locks, #[tx(join)] tx: &mut PgConnection, id: i64) -> Result<(), Problem> {
     sqlx::query("SELECT 1").execute(tx).await?;
     Ok(())
 }
@@ -61,7 +56,7 @@ async fn g02_a_callers_transaction_in_another_schema_uses_the_common_fence_table
         let url = server.create_database("tenants").await?;
         server.sql(&url, "CREATE SCHEMA tenant").await?;
         let pool = PgPoolOptions::new().max_connections(connections).connect(&url).await?;
-        let locks = builder(&url).pool(pool.clone()).connect().await?;
+        let locks = Locks::builder(&url).pool(pool.clone()).connect().await?;
         if !is_first {
             soon("a call", order(&locks, 1, "SELECT 1")).await?;
         }
@@ -130,16 +125,16 @@ async fn g02_the_first_call_with_once_does_not_move_the_fence() -> Outcome {
 }
 
 #[tokio::test]
-async fn g02_a_callers_transaction_on_another_pool_uses_that_pools_fence_table() -> Outcome {
+async fn g02_a_callers_transaction_on_a_tenants_pool_uses_the_common_fence_table() -> Outcome {
     let server = Postgres::shared().await?;
     let url = server.create_database("tenants").await?;
     server.sql(&url, "CREATE SCHEMA tenant").await?;
-    let locks = builder(&url).pool(sqlx::PgPool::connect(&url).await?).await?;
+    let locks = Locks::builder(&url).pool(sqlx::PgPool::connect(&url).await?).await?;
     let options = url.parse::<sqlx::postgres::PgConnectOptions>()?.options([("search_path", "tenant")]);
     let mut outer = sqlx::PgPool::connect_with(options).await?.begin().await?;
     soon("a call", take(&locks, &mut outer, 1)).await?;
     outer.commit().await?;
-    assert_eq!(fence_tables(&url).await?, "tenant");
+    assert_eq!(fence_tables(&url).await?, "public");
     Ok(())
 }
 
@@ -218,11 +213,9 @@ async fn g12_a_role_that_a_pool_sets_causes_no_unknown_commit() -> Outcome {
 
 zklock_fixtures::also_with_locks_in_database! {
     g02_a_body_that_changes_the_search_path_uses_the_common_fence_table
-    g02_a_callers_transaction_in_another_schema_uses_the_common_fence_table
     g02_a_new_password_does_not_move_the_fence
     g14_a_body_that_changes_the_search_path_runs_once_per_key
     g02_the_first_call_with_once_does_not_move_the_fence
-    g02_a_callers_transaction_on_another_pool_uses_that_pools_fence_table
     tables_that_a_later_migration_creates_are_found
     g02_the_search_path_of_the_pool_selects_the_fence_table
     g12_a_role_that_a_pool_sets_causes_no_unknown_commit

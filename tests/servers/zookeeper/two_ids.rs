@@ -13,18 +13,19 @@ fn builder(url: &str) -> LocksBuilder {
 /// Checks that `$one` and `$other`, which have different ids, accept each other's fence rows.
 macro_rules! share_fence_rows {
     ($one:expr, $other:expr, $pool:ty, $connection:ty, $url:expr, $high_token:literal) => {{
-        #[zk_lock(path = ["/orders/{id}" for id in ids], transactional(pool = pool))]
-        async fn pay(pool: &$pool, ids: &[u32], #[tx] _tx: &mut $connection) -> Result<(), Error> {
+        #[zk_lock(path = ["/orders/{id}" for id in ids], transactional)]
+        async fn pay(#[tx(join)] _tx: &mut $connection, ids: &[u32]) -> Result<(), Error> {
             Ok(())
         }
 
-        #[zk_lock(path = ["/orders/{id}" for id in ids], transactional(pool = outer))]
-        async fn join(
-            outer: &mut $connection,
-            ids: &[u32],
-            #[tx] _tx: &mut $connection,
-        ) -> Result<(), Error> {
-            Ok(())
+        #[zklock::transactional(pool = pool, isolation = "read committed")]
+        async fn join(pool: &$pool, ids: &[u32], #[tx] tx: &mut $connection) -> Result<(), Error> {
+            pay(tx, ids).await
+        }
+
+        #[zklock::transactional(pool = pool, isolation = "read committed", locks = locks)]
+        async fn keep(locks: &Locks, pool: &$pool, #[tx] tx: &mut $connection) -> Result<(), Error> {
+            locks.mutex("/orders/1").until_commit(tx).await.map(drop)
         }
 
         let pool = <$pool>::connect(&$url).await?;
@@ -32,13 +33,9 @@ macro_rules! share_fence_rows {
             for locks in [$one, $other, $one] {
                 locks.scope(pay(&pool, ids)).await?;
             }
-            let mut outer = pool.begin().await?;
-            $other.scope(join(&mut outer, ids)).await?;
-            outer.commit().await?;
+            $other.scope(join(&pool, ids)).await?;
         }
-        let mut outer = pool.begin().await?;
-        $other.mutex("/orders/1").until_commit(&mut outer).await?;
-        outer.commit().await?;
+        keep($other, &pool).await?;
         // Release 0.1.3 accepts only one id, so each row must keep its own, even in a list with both.
         let ids = || {
             let text = "SELECT ensemble FROM zklock_fence WHERE path LIKE '/%' ORDER BY path";
@@ -54,7 +51,7 @@ macro_rules! share_fence_rows {
         sqlx::query(concat!("UPDATE zklock_fence SET token = ", $high_token)).execute(&pool).await?;
         for locks in [$one, $other] {
             let own = locks.scope(pay(&pool, &[1])).await.unwrap_err();
-            let joined = locks.scope(join(&mut *pool.begin().await?, &[1])).await.unwrap_err();
+            let joined = locks.scope(join(&pool, &[1])).await.unwrap_err();
             for error in [own, joined] {
                 assert!(
                     matches!(error, Error::Fenced { .. }) && error.to_string().contains("restored"),

@@ -31,6 +31,9 @@ const LIMIT: Duration = Duration::from_mins(2);
 
 /// A pool and a `Locks`.
 pub(super) trait Instance: Clone + Send + Sync + 'static {
+    /// Whether the application's transaction can hold a lock, provided that its database stores the locks.
+    const HAS_TAKEOVER: bool;
+
     /// Connects to the database at `url`, which also stores the locks unless there is another `store`.
     async fn connect(url: &str, store: Option<&str>, connections: u32) -> anyhow::Result<Self>;
     async fn close(self);
@@ -52,7 +55,7 @@ macro_rules! instance {
     (
         $name:ident, $database:ty, $connection:ty, placeholders: $first:literal $second:literal,
         begin: $begin:literal, lock: $lock:literal, table: $table:literal, version: $version:literal,
-        configure: $configure:path
+        configure: $configure:path, takeover: $takeover:literal
     ) => {
         #[derive(Clone)]
         pub(super) struct $name {
@@ -61,6 +64,8 @@ macro_rules! instance {
         }
 
         impl Instance for $name {
+            const HAS_TAKEOVER: bool = $takeover;
+
             async fn connect(url: &str, store: Option<&str>, connections: u32) -> anyhow::Result<Self> {
                 let options = $configure(url.parse()?);
                 let pool = PoolOptions::<$database>::new()
@@ -183,20 +188,19 @@ macro_rules! instance {
                 Self::body(tx, Self::READ, payment).await
             }
 
-            // The template of `inner` would otherwise make this lock wait at the fence row, and advance that row.
-            #[zk_lock(path = "/accounts/{payment.key}", locks = self.locks, until_commit = false)]
+            #[zk_lock(path = "/accounts/{payment.key}", locks = self.locks)]
             async fn guarded(&self, payment: Payment) -> anyhow::Result<()> {
                 let mut tx = self.pool.begin_with($begin).await?;
                 Self::body(&mut tx, Self::READ, payment).await?;
                 Ok(tx.commit().await?)
             }
 
-            #[zk_lock(path = "/orders/{payment.key}", locks = self.locks, transactional)]
+            #[zk_lock(path = "/orders/{payment.key}", locks = self.locks, transactional(isolation = "read committed"))]
             async fn outer(&self, payment: Payment, #[tx] tx: &mut $connection) -> anyhow::Result<()> {
                 self.inner(payment, tx).await
             }
 
-            #[zk_lock(path = "/orders/{order}", retry = 3, locks = self.locks, transactional)]
+            #[zk_lock(path = "/orders/{order}", retry = 3, locks = self.locks, transactional(isolation = "read committed"))]
             async fn checkout(&self, payment: Payment, order: u32, #[tx] tx: &mut $connection) -> anyhow::Result<()> {
                 self.inner(payment, tx).await
             }
@@ -257,17 +261,17 @@ macro_rules! instance {
 instance!(
     OnPostgres, sqlx::Postgres, sqlx::PgConnection, placeholders: "$1" "$2",
     begin: "BEGIN", lock: " FOR UPDATE", table: "WITH (fillfactor = 50)",
-    version: "SELECT split_part(version(), ' ', 2)", configure: identity
+    version: "SELECT split_part(version(), ' ', 2)", configure: identity, takeover: true
 );
 instance!(
     OnMariaDb, sqlx::MySql, sqlx::MySqlConnection, placeholders: "?" "?",
     begin: "BEGIN", lock: " FOR UPDATE", table: "ENGINE = InnoDB",
-    version: "SELECT SUBSTRING_INDEX(VERSION(), '-', 1)", configure: identity
+    version: "SELECT SUBSTRING_INDEX(VERSION(), '-', 1)", configure: identity, takeover: false
 );
 instance!(
     OnSqlite, sqlx::Sqlite, sqlx::SqliteConnection, placeholders: "?" "?",
     begin: "BEGIN IMMEDIATE", lock: "", table: "WITHOUT ROWID",
-    version: "SELECT sqlite_version()", configure: with_long_busy_timeout
+    version: "SELECT sqlite_version()", configure: with_long_busy_timeout, takeover: false
 );
 
 /// With sqlx's default of 5 s, a backlog would fail the hand-written payments with "database is locked".

@@ -108,7 +108,8 @@ async fn measure<I: Instance>(
         ("`transactional`, locks in Redis", Contestant::Zklock, Style::Plain, Some(redis.url())),
         ("`transactional`, locks on ZooKeeper", Contestant::Zklock, Style::Plain, Some(zookeeper.url())),
     ];
-    for (name, contestant, style, store) in rows.into_iter().filter(|row| selected.includes(row.0)) {
+    let supported = rows.into_iter().filter(|row| I::HAS_TAKEOVER || row.2 != Style::UntilCommit);
+    for (name, contestant, style, store) in supported.filter(|row| selected.includes(row.0)) {
         let mut rates = Vec::new();
         for &size in sizes {
             let instances =

@@ -123,7 +123,7 @@ fn or_default(workloads: &[Workload], default: &str) -> anyhow::Result<Vec<Workl
     }
 }
 
-/// Measures all `workloads` on one database, and prints a row for each.
+/// Measures those of `workloads` that the database supports, and prints a row for each.
 async fn measure<I: Instance>(
     name: &str,
     url: &str,
@@ -147,6 +147,9 @@ async fn measure<I: Instance>(
             summary.add("p99 beside a crowded key (by hand)", name, format!("{zklock} ms ({by_hand} ms)"));
             continue;
         };
+        if load.style == Style::UntilCommit && !I::HAS_TAKEOVER {
+            continue;
+        }
         while instances.len() < load.instances as usize {
             let instance = I::connect(url, None, CONNECTIONS).await?;
             visit_all_accounts(&instance).await?;

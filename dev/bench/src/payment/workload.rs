@@ -43,7 +43,8 @@ pub(super) enum Style {
     Unfair,
     /// The function has `retry`, and the baseline is the same function without that option.
     Retry,
-    /// The caller begins the transaction, and locks the account with `until_commit`.
+    /// The caller begins the transaction, and locks the account with `until_commit`. This needs PostgreSQL, with the
+    /// locks in the same database.
     UntilCommit,
     /// A locked function begins and commits a bare transaction, as Java code does under Curator.
     Guard,

@@ -9,8 +9,8 @@ use crate::{
     support::{Tested, declined, ids, insert, insert_sql},
 };
 
-/// The inner calls of these tests. `transactional(pool = outer)` needs a concrete type of
-/// connection, so the functions that join cannot be generic.
+/// The inner calls of these tests. Joining a connection of sqlx needs its concrete type, so these functions cannot be
+/// generic.
 pub(crate) trait Joins: Tested {
     /// Inserts `id` through SeaORM in a joined call, which fails afterwards if `id` is negative.
     async fn with_sea_orm(id: i64, outer: &mut Self::Connection) -> Result<(), DbErr>;
@@ -25,26 +25,29 @@ pub(crate) trait Joins: Tested {
 macro_rules! joins {
     ($database:ident, $connection:ident) => {
         impl Joins for zklock::sqlx::$database {
-            #[zk_lock(path = "/accounts/{id}", timeout = "60s", transactional(pool = outer))]
-            async fn with_sea_orm(
-                id: i64,
-                outer: &mut zklock::sqlx::$connection,
-                #[tx] db: &mut SeaOrmTx<'_, zklock::sqlx::$database>,
-            ) -> Result<(), DbErr> {
-                insert(id, db).await?;
-                // This savepoint must not replace a savepoint that the caller has open.
-                insert(-100, &db.begin().await?).await?;
-                if id < 0 { Err(declined()) } else { Ok(()) }
+            async fn with_sea_orm(id: i64, outer: &mut zklock::sqlx::$connection) -> Result<(), DbErr> {
+                #[zk_lock(path = "/accounts/{id}", timeout = "60s", transactional)]
+                async fn join(
+                    id: i64,
+                    #[tx(join)] db: &mut SeaOrmTx<'_, zklock::sqlx::$database>,
+                ) -> Result<(), DbErr> {
+                    insert(id, db).await?;
+                    // This savepoint must not replace a savepoint that the caller has open.
+                    insert(-100, &db.begin().await?).await?;
+                    if id < 0 { Err(declined()) } else { Ok(()) }
+                }
+
+                join(id, outer).await
             }
 
-            #[zk_lock(path = "/accounts/{id}", timeout = "60s", transactional(pool = outer))]
-            async fn with_sqlx(
-                id: i64,
-                outer: &mut zklock::sqlx::$connection,
-                #[tx] tx: &mut zklock::sqlx::$connection,
-            ) -> Result<(), DbErr> {
-                Self::run(tx, insert_sql(id)).await;
-                if id < 0 { Err(declined()) } else { Ok(()) }
+            async fn with_sqlx(id: i64, outer: &mut zklock::sqlx::$connection) -> Result<(), DbErr> {
+                #[zk_lock(path = "/accounts/{id}", timeout = "60s", transactional)]
+                async fn join(id: i64, #[tx(join)] tx: &mut zklock::sqlx::$connection) -> Result<(), DbErr> {
+                    zklock::sqlx::$database::run(tx, insert_sql(id)).await;
+                    if id < 0 { Err(declined()) } else { Ok(()) }
+                }
+
+                join(id, outer).await
             }
 
             #[zk_lock(path = "/accounts/{id}", timeout = "60s")]
@@ -60,7 +63,7 @@ joins!(MySql, MySqlConnection);
 joins!(Sqlite, SqliteConnection);
 
 pub(crate) async fn sea_orm_and_sqlx_calls_join_each_other<DB: Joins>(shop: &Shop<DB>) {
-    #[zk_lock(path = "/outer", timeout = "60s", transactional)]
+    #[zklock::transactional(isolation = "read committed", timeout = "60s")]
     async fn sqlx_outer<DB: Joins>(#[tx] tx: &mut Transaction<'_, DB>) -> Result<(), DbErr> {
         DB::with_sea_orm(4, tx).await?;
         assert_eq!(DB::with_sea_orm(-4, tx).await, Err(declined()));

@@ -30,6 +30,7 @@ macro_rules! on_every_database {
 
 on_every_database!(
     payments::ok_commits_and_err_rolls_back,
+    payments::a_split_bill_is_charged_to_all_accounts_or_none,
     payments::g02_a_stale_token_is_fenced,
     payments::g06_an_overrun_is_rolled_back,
     payments::g14_a_repeated_payment_is_charged_once,

@@ -25,6 +25,18 @@ pub(crate) async fn ok_commits_and_err_rolls_back<DB: Tested>(shop: &Shop<DB>) {
     assert!(matches!(duplicate.sql_err(), Some(SqlErr::UniqueConstraintViolation(_))), "{duplicate}");
 }
 
+pub(crate) async fn a_split_bill_is_charged_to_all_accounts_or_none<DB: Tested>(shop: &Shop<DB>) {
+    shop.open_account(1, 1000).await.unwrap();
+    shop.open_account(2, 500).await.unwrap();
+
+    let split = |ids| Box::pin(shop.split_bill(ids, 200));
+    assert_eq!(tokio::join!(split(&[1, 2]), split(&[2, 1])), (Ok(()), Ok(())));
+    assert_eq!(split(&[1, 2]).await, Err(DbErr::Custom("account 2 is 100 cents short".to_owned())));
+
+    assert_eq!((shop.balance(1).await, shop.balance(2).await), (Ok(600), Ok(100)));
+    assert_eq!(amounts(shop).await, [200; 4]);
+}
+
 pub(crate) async fn g02_a_stale_token_is_fenced<DB: Tested>(shop: &Shop<DB>) {
     shop.open_account(1, 1000).await.unwrap();
     // Give the fence row a token that is higher than any token that the store issues.

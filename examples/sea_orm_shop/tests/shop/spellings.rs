@@ -31,7 +31,7 @@ async fn through_closure(id: i64, work: &impl AsyncFn(i64) -> Result<(), DbErr>)
     work(id).await
 }
 
-#[zk_lock(path = "/unused", timeout = "60s", until_commit = false)]
+#[zk_lock(path = "/unused", timeout = "60s", ignore_transactions)]
 async fn without_statement(db: &impl ConnectionTrait) -> Result<bool, DbErr> {
     Ok(db.support_returning())
 }
@@ -113,12 +113,8 @@ async fn given<DB: Tested>(
     insert(id, db).await
 }
 
-#[zk_lock(path = "/accounts/{id}", timeout = "60s", transactional(pool = outer))]
-async fn joined<DB: Tested>(
-    id: i64,
-    outer: &mut SeaOrmTx<'_, DB>,
-    #[tx] db: &SeaOrmTx<'_, DB>,
-) -> Result<(), DbErr> {
+#[zk_lock(path = "/accounts/{id}", timeout = "60s", transactional)]
+async fn joined<DB: Tested>(id: i64, #[tx(join)] db: &SeaOrmTx<'_, DB>) -> Result<(), DbErr> {
     insert(id, db).await?;
     if id < 0 { Err(declined()) } else { Ok(()) }
 }
@@ -131,11 +127,11 @@ pub(crate) async fn pool_accepts_the_types_of_sea_orm<DB: Tested>(shop: &Shop<DB
     let called = call(shop, async |db| {
         // The rollback of this savepoint is still due when the next call joins.
         insert(-2, &db.begin().await?).await?;
-        joined(3, db).await?;
-        assert_eq!(joined(-3, db).await, Err(declined()));
+        joined(3, &mut *db).await?;
+        assert_eq!(joined(-3, &mut *db).await, Err(declined()));
         let held = shop.locks.snapshot().held;
         let is_held = |path| held.iter().any(|lock| lock.path.as_str() == path);
-        assert!(is_held("/accounts/3") && !is_held("/accounts/-3"), "{held:?}");
+        assert!(is_held("/accounts/3") && is_held("/accounts/-3"), "{held:?}");
         Ok(())
     });
     called.await.unwrap();

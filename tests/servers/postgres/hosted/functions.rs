@@ -5,7 +5,7 @@ use zklock::{Error, Locks, sqlx::PgPool};
 use zklock_fixtures::PATIENCE;
 use zklock_testkit::Postgres;
 
-use super::{connect, database, in_memory, touch};
+use super::{connect, database, touch};
 
 async fn reserve(locks: &Locks, pool: &PgPool) -> Result<Result<(), Error>> {
     let mut tx = pool.begin().await?;
@@ -70,7 +70,7 @@ async fn a_changed_search_path_of_the_functions_works_or_is_named() -> Result<()
 async fn until_commit_works_if_the_catalog_of_functions_is_hidden() -> Result<()> {
     let (_, url) = database(Postgres::shared().await?, "REVOKE SELECT ON pg_proc FROM PUBLIC").await?;
     let pool = PgPool::connect(&url).await?;
-    Ok(reserve(&in_memory(&pool).await?, &pool).await??)
+    Ok(reserve(&connect(&pool).await?, &pool).await??)
 }
 
 #[tokio::test]
@@ -81,7 +81,7 @@ async fn until_commit_names_the_grants_that_a_role_lacks() -> Result<()> {
     server.sql(&admin, zklock::fence_table_sql::<zklock::sqlx::Postgres>()).await?;
     server.sql(&admin, zklock::until_commit_function_sql()).await?;
     let pool = PgPool::connect(&url).await?;
-    let locks = in_memory(&pool).await?;
+    let locks = connect(&pool).await?;
 
     for rights in ["ALL ON zklock_fence", "EXECUTE ON FUNCTION zklock_until_commit_v2"] {
         server.sql(&admin, &format!("REVOKE {rights} FROM PUBLIC, {role}")).await?;

@@ -5,7 +5,7 @@ use zklock::{
     sqlx::{PgConnection, PgPool},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, empty, soon, with_long_limits};
+use zklock_fixtures::{Outcome, empty, with_long_limits};
 use zklock_testkit::Postgres;
 
 use super::database;
@@ -33,9 +33,7 @@ async fn a_role_without_insert_or_delete_is_admitted_and_can_close_the_list() ->
 
     let (locks, pool) = connect(&shop, &url).await?;
     write(&locks).await?;
-    let mut tx = pool.begin().await?;
-    locks.mutex("/a").transaction_on(&mut tx, async |_: &mut PgConnection| Ok::<_, Error>(())).await?;
-    tx.commit().await?;
+    locks.transaction(async |tx: &mut PgConnection| locks.mutex("/a").until_commit(tx).await).await?;
 
     server.sql(&admin, &format!("GRANT INSERT ON zklock_fence TO {role}")).await?;
     locks.adopt_fence(&pool, None).await?;
@@ -56,23 +54,4 @@ async fn a_reader_on_a_read_only_connection_needs_no_place_among_the_owners() ->
     let read_only = format!("{url}?options=-c%20default_transaction_read_only%3Don");
     let (reports, _) = connect(&empty::chroot().await?.url(), &read_only).await?;
     Ok(report(&reports).await?)
-}
-
-#[tokio::test]
-async fn an_open_transaction_that_lists_its_chroot_blocks_no_other_instance() -> Outcome {
-    let (url, _database) = empty::postgres().await?;
-    let shop = empty::chroot().await?.url();
-    let (locks, pool) = connect(&shop, &url).await?;
-    write(&locks).await?;
-    for statement in [DELETE_LIST, zklock::until_commit_function_sql()] {
-        Postgres::shared().await?.sql(&url, statement).await?;
-    }
-
-    // Without a pool, the entry becomes part of the caller's transaction.
-    let mut open = [pool.begin().await?, pool.begin().await?];
-    for (path, tx) in ["/b", "/c"].into_iter().zip(&mut open) {
-        soon("the lock", with_long_limits(&shop).await?.mutex(path).until_commit(tx)).await?;
-    }
-    soon("a transaction", write(&connect(&shop, &url).await?.0)).await?;
-    Ok(())
 }

@@ -36,14 +36,13 @@ async fn redeem(
     path = "/joined/{key}",
     once(name = "redeem_in", key = "{key}", skip(body)),
     locks = locks,
-    transactional(pool = outer)
+    transactional
 )]
 async fn redeem_in(
     locks: &Locks,
     key: u32,
     body: &'static str,
-    outer: &mut PgConnection,
-    #[tx] tx: &mut PgConnection,
+    #[tx(join)] tx: &mut PgConnection,
 ) -> Result<Option<u32>> {
     sqlx::raw_sql(body).execute(tx).await?;
     Ok(Some(key))
@@ -83,11 +82,17 @@ async fn a_joined_call_under_a_role_without_rights_is_not_retryable() -> Result<
         "GRANT ALL ON zklock_fence TO pg_monitor; ALTER TABLE zklock_fence ENABLE ROW LEVEL SECURITY";
     for setup in ["SELECT", hidden] {
         sqlx::raw_sql(setup).execute(&pool).await?;
-        let mut outer = pool.begin().await?;
-        sqlx::raw_sql(SWITCH).execute(&mut *outer).await?;
-        let error = error_of(redeem_in(&locks, 1, "SELECT", &mut outer).await);
-        assert!(!error.is_retryable() && error.to_string().contains("zklock_fence"), "{error}");
+        let body = async |outer: &mut PgConnection| {
+            sqlx::raw_sql(SWITCH).execute(&mut *outer).await?;
+            Box::pin(redeem_in(&locks, 1, "SELECT", outer)).await
+        };
+
+        let error = error_of(Box::pin(locks.transaction(body)).await);
+        assert!(!error.is_retryable() && error.to_string().contains("zklock_"), "{error}");
         assert!(error.to_string().contains("SET ROLE"), "{error}");
+
+        let error = error_of(body(&mut *pool.begin().await?).await);
+        assert!(matches!(error, Error::Config { .. }) && error.to_string().contains("role"), "{error}");
     }
     Ok(())
 }
@@ -181,7 +186,7 @@ async fn until_commit_blames_the_request_for_a_character_that_the_encoding_lacks
     let create = format!("CREATE DATABASE {name}_l TEMPLATE template0 ENCODING 'LATIN1' LOCALE 'C'");
     server.sql(&url, &create).await?;
     let pool = PgPool::connect(&format!("{url}_l")).await?;
-    let locks = in_memory(&pool).await?;
+    let locks = connect(&pool).await?;
     redeem_key(&locks, "é", &mut *pool.begin().await?).await?;
     let error = error_of(redeem_key(&locks, "€", &mut *pool.begin().await?).await);
     assert_eq!((error.http_status(), error.is_retryable()), (400, false), "{error}");
@@ -263,9 +268,8 @@ async fn a_joined_call_reports_a_missing_table_of_records() -> Result<()> {
     sqlx::raw_sql("DROP TABLE zklock_once").execute(&pool).await?;
     assert_vanished(&error_of(redeem_in(&locks, 404, "SELECT", &mut *pool.begin().await?).await));
 
-    // In another database, zklock cannot know whether the table is new.
-    let other = PgPool::connect(&database(Postgres::shared().await?, "").await?.1).await?;
-    redeem_in(&locks, 404, "SELECT", &mut *other.begin().await?).await?;
+    // A new instance cannot know whether the table is new.
+    redeem_in(&connect(&pool).await?, 404, "SELECT", &mut *pool.begin().await?).await?;
     assert_eq!(warnings(), 1);
     Ok(())
 }

@@ -49,36 +49,65 @@ async fn a_new_database_has_no_rows_to_clean() -> Result<()> {
     Ok(())
 }
 
+/// The owner of the transaction that a call joins.
+#[derive(Clone, Copy, Debug)]
+enum BegunBy {
+    Application,
+    Zklock,
+}
+
+impl BegunBy {
+    const ALL: [Self; 2] = [Self::Application, Self::Zklock];
+
+    async fn run(
+        self,
+        pool: &PgPool,
+        locks: &Locks,
+        body: impl AsyncFnOnce(&mut PgConnection) -> Result<()>,
+    ) -> Result<()> {
+        if let Self::Zklock = self {
+            return Box::pin(locks.transaction(body)).await;
+        }
+
+        let mut tx = pool.begin().await?;
+        Box::pin(body(&mut tx)).await?;
+        Ok(tx.commit().await?)
+    }
+}
+
 #[tokio::test]
 async fn a_sweep_finishes_beside_a_joined_call_on_a_new_path() -> Result<()> {
-    for level in ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"] {
+    for begun_by in BegunBy::ALL {
         let (pool, locks) = postgres(4).await?;
         locks.mutex("/a").transaction(nothing::<PgConnection>).await?;
         add_rows(&pool, 12_000, 3000).await?;
-        let mut tx = pool.begin_with(AssertSqlSafe(format!("BEGIN ISOLATION LEVEL {level}"))).await?;
-        locks.all((0..6).map(|nth| format!("/new/{nth}"))).transaction_on(&mut tx, nothing).await?;
-        assert_eq!(locks.clean_fence(&pool, DAY).await?, 4, "{level}");
-        tx.commit().await?;
+
+        let body = async |tx: &mut PgConnection| {
+            locks.all((0..6).map(|nth| format!("/new/{nth}"))).transaction_on(tx, nothing).await?;
+            assert_eq!(locks.clean_fence(&pool, DAY).await?, 4, "{begun_by:?}");
+            Ok(())
+        };
+        begun_by.run(&pool, &locks, body).await?;
     }
     Ok(())
 }
 
-/// The stale holder's snapshot shows neither the row of the newer holder nor the raised floor.
+/// After the stale holder's BEGIN, a sweep deletes the row of a newer holder, and raises the floor.
 #[tokio::test]
-async fn g02_a_joined_call_does_not_trust_the_floor_of_an_old_snapshot() -> Result<()> {
-    for level in ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"] {
+async fn g02_a_joined_call_sees_a_floor_that_has_risen_since_begin() -> Result<()> {
+    for begun_by in BegunBy::ALL {
         let (pool, locks) = postgres(4).await?;
         locks.mutex("/a").transaction(nothing::<PgConnection>).await?;
         let stale = locks.mutex("/new").acquire().await?;
-        let mut tx =
-            pool.begin_with(AssertSqlSafe(format!("BEGIN ISOLATION LEVEL {level}; SELECT 1"))).await?;
-        locks.mutex("/newer").transaction(nothing::<PgConnection>).await?;
-        assert_eq!(locks.clean_fence(&pool, Duration::ZERO).await?, 2);
-        let error = stale.run(locks.mutex("/new").transaction_on(&mut tx, nothing)).await?.unwrap_err();
-        assert!(
-            error.kind() == "fenced" || error.to_string().contains("could not serialize"),
-            "{level}: {error}"
-        );
+
+        let body = async |tx: &mut PgConnection| {
+            raw_sql("SELECT 1").execute(&mut *tx).await?;
+            tokio::spawn(locks.mutex("/newer").transaction(nothing::<PgConnection>)).await??;
+            assert_eq!(locks.clean_fence(&pool, Duration::ZERO).await?, 2);
+            Ok(locks.mutex("/new").transaction_on(tx, nothing).await?)
+        };
+        let error = stale.run(begun_by.run(&pool, &locks, body)).await?.unwrap_err();
+        assert!(matches!(error.downcast_ref(), Some(Error::Fenced { .. })), "{begun_by:?}: {error}");
     }
     Ok(())
 }
@@ -148,13 +177,8 @@ async fn calls_do_not_rewrite_the_session_row() -> Result<()> {
     Ok(())
 }
 
-#[zk_lock(path = "/plans/a", locks = locks, once(name = "pay_joined", key = "{key}"), transactional(pool = outer))]
-async fn pay_joined(
-    locks: &Locks,
-    outer: &mut PgConnection,
-    key: u32,
-    #[tx] _tx: &mut PgConnection,
-) -> Result<u32, Error> {
+#[zk_lock(path = "/plans/a", locks = locks, once(name = "pay_joined", key = "{key}"), transactional)]
+async fn pay_joined(locks: &Locks, #[tx(join)] _tx: &mut PgConnection, key: u32) -> Result<u32, Error> {
     Ok(key)
 }
 
@@ -171,7 +195,7 @@ async fn no_cached_plan_scans_a_table_that_has_grown() -> Result<()> {
     let (pool, locks) = postgres(1).await?;
     let pay_and_repeat = async |tx: &mut PgConnection, key| {
         for _ in 0..2 {
-            pay_joined(&locks, tx, key).await?;
+            pay_joined(&locks, &mut *tx, key).await?;
             pay_until_commit(&locks, tx, key).await?;
         }
         anyhow::Ok(())
@@ -180,9 +204,9 @@ async fn no_cached_plan_scans_a_table_that_has_grown() -> Result<()> {
     pay_until_commit(&locks, &mut tx, 0).await?;
     tx.commit().await?;
     for key in 0..10 {
-        let mut tx = pool.begin().await?;
-        pay_and_repeat(&mut tx, key).await?;
-        tx.commit().await?;
+        for (begun_by, key) in BegunBy::ALL.into_iter().zip([key, key + 100]) {
+            begun_by.run(&pool, &locks, async |tx| pay_and_repeat(tx, key).await).await?;
+        }
         if key == 0 {
             let analyze = "ALTER TABLE zklock_fence SET (autovacuum_enabled = off); \
                            ALTER TABLE zklock_once SET (autovacuum_enabled = off); ANALYZE zklock_fence, zklock_once";
@@ -193,9 +217,15 @@ async fn no_cached_plan_scans_a_table_that_has_grown() -> Result<()> {
     let records = "INSERT INTO zklock_once (template, once_key, function_name, path) \
                    SELECT '/a', 'key ' || i, '', '' FROM generate_series(1, 20000) i";
     raw_sql(records).execute(&pool).await?;
-    let mut tx = pool.begin().await?;
-    let before: String = sqlx::query_scalar(SCANS).fetch_one(&mut *tx).await?;
-    pay_and_repeat(&mut tx, 10).await?;
-    assert_eq!(sqlx::query_scalar::<_, String>(SCANS).fetch_one(&mut *tx).await?, before);
+
+    for (begun_by, key) in BegunBy::ALL.into_iter().zip([10, 110]) {
+        let body = async |tx: &mut PgConnection| {
+            let before: String = sqlx::query_scalar(SCANS).fetch_one(&mut *tx).await?;
+            pay_and_repeat(tx, key).await?;
+            assert_eq!(sqlx::query_scalar::<_, String>(SCANS).fetch_one(tx).await?, before, "{begun_by:?}");
+            Ok(())
+        };
+        begun_by.run(&pool, &locks, body).await?;
+    }
     Ok(())
 }
