@@ -161,7 +161,9 @@ async fn the_time_behind_an_open_transaction_counts_as_waiting() -> Outcome {
     // The blocker stands for a transaction that has outlasted its locks.
     locks.all(["/admitted", "/refused"]).transaction(async |_: &mut PgConnection| Outcome::Ok(())).await?;
     let mut blocker = pool.begin().await?;
-    sqlx::raw_sql("SELECT FROM zklock_fence WHERE path LIKE '/%' FOR UPDATE").execute(&mut *blocker).await?;
+    sqlx::raw_sql("UPDATE zklock_fence SET token = token WHERE path LIKE '/%'")
+        .execute(&mut *blocker)
+        .await?;
     ends.0.lock().unwrap().clear();
     let exported = Exported::install("info");
 

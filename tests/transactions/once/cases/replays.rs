@@ -131,12 +131,14 @@ async fn only_the_replay_of_the_outermost_call_is_reported() -> Outcome {
     let body = async |_: &mut Connection| Ok::<_, Problem>(());
     inner().run(&shop.pool, body).await?;
     for expected in [false, true] {
-        let outer =
-            shop.locks.mutex("/outer").once("outer", "key").run(&shop.pool, async |tx: &mut Connection| {
+        let outer = shop.locks.all(["/outer", "/inner"]).once("outer", "key").run(
+            &shop.pool,
+            async |tx: &mut Connection| {
                 let (result, is_replayed) = track_replay(inner().run(tx, body)).await;
                 assert!(is_replayed);
                 result
-            });
+            },
+        );
         let (result, is_replayed) = Box::pin(track_replay(outer)).await;
         result?;
         assert_eq!(is_replayed, expected);

@@ -165,7 +165,7 @@ async fn a_table_that_is_newer_than_the_snapshot_costs_at_most_one_attempt() -> 
     if DATABASE == "MySQL" {
         let Err(Problem::Lock(error)) = first else { panic!("{first:?}") };
         assert!(error.is_retryable() && !error.may_have_committed(), "{error}");
-        assert!(error.to_string().contains("Only a new transaction"), "{error}");
+        assert!(error.to_string().contains("retry transaction"), "{error}");
         assert_eq!(service.count("payments").await?, 0);
     } else {
         first?;
