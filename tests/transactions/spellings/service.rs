@@ -233,7 +233,9 @@ macro_rules! service {
                     match spelling {
                         Spelling::List => add(request, order, tx),
                         Transactional | Once | Closure if step == 0 => add(request, order, tx),
-                        Transactional | Once | Closure | Joined | Spelling::WithoutLock => Box::pin(self.joined(request, order, tx)),
+                        Transactional | Once | Closure | Joined | Spelling::WithoutLock => {
+                            Box::pin(self.joined(request, order, tx))
+                        }
                         Spelling::Nested | Spelling::Kept => self.inner(spelling, request, order, tx),
                         Spelling::JoinedOnce => Box::pin(self.joined_once(request, order, step, tx)),
                         Spelling::UntilCommit => Box::pin(self.kept(request, order, tx)),
@@ -290,7 +292,11 @@ macro_rules! service {
 
             /// Numbers the new entry by counting the earlier ones. A second holder or a stale read would
             /// therefore violate the primary key.
-            pub(super) fn add<'a>(request: &'a Request, order: i64, tx: &'a mut Connection) -> LocalBoxFuture<'a, Result<i64>> {
+            pub(super) fn add<'a>(
+                request: &'a Request,
+                order: i64,
+                tx: &'a mut Connection,
+            ) -> LocalBoxFuture<'a, Result<i64>> {
                 Box::pin(async move {
                     let count = if request.only_inserts {
                         request.key
