@@ -51,7 +51,7 @@ async fn join_with_longest_list(
     pool: &Pool<Database>,
     #[tx] tx: &mut Connection,
 ) -> Result<(), Problem> {
-    let call = locks.all(paths(1000)).once("settle through the proxy", "joined");
+    let call = locks.all(paths(1000)).once("settle in a joined call", "key");
     call.run(tx, async |_: &mut Connection| Ok(())).await
 }
 

@@ -11,7 +11,7 @@ use super::{Database, costs::tap, create, payer::Connection};
 const ON_POSTGRES: &[(Owner, Form, usize)] = &[
     (Owner::Zklock, Form::Joined, 6),
     (Owner::Zklock, Form::JoinedOnNewPath, 7),
-    (Owner::Application, Form::Joined, 8),
+    (Owner::Application, Form::Joined, 6),
     (Owner::Application, Form::UntilCommit, 1),
     (Owner::Application, Form::UntilCommitOnce, 7),
 ];
@@ -103,7 +103,6 @@ async fn a_call_in_an_open_transaction_needs_few_round_trips() -> Outcome {
         }
     }
 
-    println!("the costs are {costs:?}");
     assert!(
         costs.iter().zip(limits).all(|(cost, (.., limit))| cost <= limit),
         "{costs:?} exceeds {limits:?}"

@@ -21,8 +21,10 @@ pub(super) async fn lock_fence_row(
     path: &str,
 ) -> sqlx::Result<Transaction<'static, Database>> {
     let mut writer = pool.begin().await?;
-    let lock = format!("SELECT 1 FROM zklock_fence WHERE path = '{path}' FOR UPDATE");
-    let rows = sqlx::raw_sql(AssertSqlSafe(lock)).fetch_all(&mut *writer).await?;
-    assert_eq!(rows.len(), 1, "{path} has no fence row");
+
+    // On PostgreSQL, the limited wait for a fence row sees only writers, so `FOR UPDATE` would not do.
+    let write = format!("UPDATE zklock_fence SET writer = writer WHERE path = '{path}'");
+    let written = sqlx::raw_sql(AssertSqlSafe(write)).execute(&mut *writer).await?;
+    assert_eq!(written.rows_affected(), 1, "{path} has no fence row");
     Ok(writer)
 }

@@ -1,4 +1,4 @@
-use zklock::{Error, Locks, sqlx, zk_lock};
+use zklock::{Error, Locks, is_retryable, may_have_committed, sqlx, zk_lock};
 use zklock_fixtures::{empty::sqlite as empty_database, with_long_limits};
 
 type Connection = sqlx::SqliteConnection;
@@ -9,7 +9,7 @@ async fn insert_twice(locks: &Locks, #[tx(join)] tx: &mut Connection) -> anyhow:
     Ok(())
 }
 
-/// The outer body goes on after the inner body's own error, and its later writes could commit one by one.
+/// The outer body goes on after the inner body's own error, and SQLite then commits each later write by itself.
 #[tokio::test]
 async fn g12_the_error_of_a_body_with_a_key_does_not_hide_the_end_of_the_transaction() -> anyhow::Result<()> {
     let (url, _owner) = empty_database().await?;
@@ -25,6 +25,6 @@ async fn g12_the_error_of_a_body_with_a_key_does_not_hide_the_end_of_the_transac
     let error = Box::pin(locks.transaction(ignore_errors)).await.unwrap_err();
 
     assert!(matches!(error.downcast_ref(), Some(Error::TransactionEnded { .. })), "{error}");
-    assert!(sqlx::raw_sql("SELECT * FROM entries").fetch_all(&pool).await?.is_empty());
+    assert!(may_have_committed(&*error) && !is_retryable(&*error), "{error}");
     Ok(())
 }
