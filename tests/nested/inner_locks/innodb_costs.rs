@@ -116,7 +116,7 @@ async fn a_new_path_takes_the_servers_identity_from_the_outer_transaction() -> O
     let url = mariadb_url().await?;
     let proxy = Proxy::start(&url).await?;
     let (locks, pool) = &open(&proxy.url(&url)).await?;
-    let questions = proxy.count("@zklock_failed_in");
+    let questions = proxy.count("COALESCE(@zklock_isolation NOT LIKE 'READ%'");
     let creations = proxy.count("missing.path");
 
     let body = async |tx: &mut MySqlConnection| item(locks, 1, READ, tx).await;

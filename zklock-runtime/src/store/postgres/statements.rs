@@ -134,11 +134,12 @@ pub(super) fn begin_run() -> String {
     )
 }
 
+/// Some hosted databases hide `pg_proc`, so this statement finds the function by its name.
 pub(super) fn check_locks() -> String {
     format!(
         "SELECT {NOTHING}, pg_advisory_xact_lock(hashtextextended('zklock', pg_backend_pid())); \
          SELECT {NOTHING}, EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()), \
-         EXISTS (SELECT FROM pg_proc WHERE proname = 'pg_stat_get_activity' AND has_function_privilege(oid, 'EXECUTE')); "
+         coalesce(has_function_privilege(to_regproc('pg_catalog.pg_stat_get_activity'), 'EXECUTE'), false); "
     )
 }
 

@@ -10,9 +10,8 @@ use crate::boxed::BoxFuture;
 /// anything, so it returns that error in place of the next statement's result, even if that is COMMIT.
 ///
 /// In sqlx-postgres and sqlx-mysql 0.9.1, `run` starts with `wait_until_ready`, which returns that error.
-/// `tests/nested/inner_locks/lost_transaction.rs` tests this on MariaDB, and
 /// `g12_a_later_call_does_not_hide_an_interrupted_cleanup_from_commit` in `tests/faults/interrupted/cases/postgres.rs`
-/// tests it on PostgreSQL.
+/// tests this on PostgreSQL.
 ///
 /// An error that was already pending is returned instead.
 pub(super) async fn leave_unread<C: Connection>(

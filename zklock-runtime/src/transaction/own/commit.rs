@@ -315,7 +315,14 @@ async fn check<DB: Database>(
     if let Some(error) = loss(needs) {
         return Err(Failed::Known(error));
     }
-    checked?.map_err(Failed::Known)
+    checked?.map_err(Failed::Known)?;
+
+    if running.has_lost_savepoint() {
+        let reason = "the body of a joined call removed that call's savepoint, so zklock could not undo its writes; do \
+                      not roll back to or release a savepoint of the caller";
+        return Err(Failed::Known(not_committed(&hold, reason).permanent()));
+    }
+    Ok(())
 }
 
 /// Releases the savepoint that was set after BEGIN, which proves that zklock's transaction is still
