@@ -6,7 +6,7 @@ use zklock_testkit::MySql;
 #[ignore = "needs MySQL; run scripts/test --mysql"]
 async fn the_mariadb_tests_pass_on_mysql() -> Outcome {
     MySql::repeat("mariadb::", &["inner_locks::"]).await?;
-    for tests in ["guards::g02", "rules::mariadb::", "shared_locks::"] {
+    for tests in ["guards::g02", "lost_transaction::", "rules::mariadb::", "shared_locks::"] {
         MySql::repeat(tests, &[]).await?;
     }
     // These tests read the counters of the whole server, so each one runs alone.

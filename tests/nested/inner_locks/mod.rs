@@ -8,6 +8,7 @@ mod guards;
 mod inner_commits;
 mod innodb_costs;
 mod live_guards;
+mod lost_transaction;
 mod moved_calls;
 #[path = "../../common/read_committed.rs"]
 mod read_committed;

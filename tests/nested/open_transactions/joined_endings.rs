@@ -122,11 +122,6 @@ async fn g04_the_lock_of_a_joined_call_lasts_however_the_call_ends() -> Outcome 
     Ok(())
 }
 
-/// A statement that is still running when a test lets the `timeout` elapse.
-fn slow_statement() -> &'static str {
-    if NAME == "PostgreSQL" { "SELECT pg_sleep(3)" } else { "SELECT SLEEP(3)" }
-}
-
 #[zk_lock(path = "/fees", locks = locks, transactional(requires_new))]
 async fn charge_fee(locks: &Locks, #[tx] _tx: &mut Connection) -> Result<()> {
     Ok(())
@@ -135,27 +130,36 @@ async fn charge_fee(locks: &Locks, #[tx] _tx: &mut Connection) -> Result<()> {
 /// Runs a transaction that begins with `first`, and then passes on the error of a joined call that has overrun during a
 /// statement. Such a call cannot confirm its own rollback.
 async fn overrun_after(first: impl AsyncFnOnce(&Locks, &mut Connection) -> Result<()>) -> Outcome<Error> {
+    const TAKE_SEAT: &str = "INSERT INTO seats VALUES (1)";
+
     let (url, _owner) = empty_database().await?;
     let pool = create_tables(&url).await?;
     let clock = &TestClock::new();
-    let locks = &patient("memory:").grace(100 * TIMEOUT).test_clock(clock).pool(pool).await?;
+    let locks = &patient("memory:").grace(100 * TIMEOUT).test_clock(clock).pool(pool.clone()).await?;
+
+    // The statement waits for the same key of another transaction.
+    sqlx::raw_sql("CREATE TABLE seats (id int PRIMARY KEY)").execute(&pool).await?;
+    let mut rival = pool.begin().await?;
+    sqlx::raw_sql(TAKE_SEAT).execute(&mut *rival).await?;
 
     let overrun = async |tx: &mut Connection| {
-        let mut statement = Box::pin(sqlx::raw_sql(slow_statement()).execute(tx));
+        let mut statement = Box::pin(sqlx::raw_sql(TAKE_SEAT).execute(tx));
         assert!(poll!(&mut statement).is_pending());
         clock.advance(TIMEOUT);
         pending().await
     };
     let body = async |tx: &mut Connection| {
         first(locks, tx).await?;
-        write_and(locks, overrun, tx).await
+        let result = write_and(locks, overrun, tx).await;
+        rival.rollback().await?;
+        result
     };
     Ok(soon("the error", in_transaction(locks, body)).await.unwrap_err().downcast()?)
 }
 
 #[tokio::test]
 async fn g12_an_inner_error_admits_a_commit_only_if_the_outer_rollback_has_left_one() -> Outcome {
-    // SQLite has neither a slow statement nor `requires_new`.
+    // SQLite has no second writer, which the rival and `requires_new` need.
     if NAME == "SQLite" {
         return Ok(());
     }
