@@ -55,6 +55,8 @@ pub(super) enum Theme {
     PlainLocks,
     /// A body releases a guard, and another program asks for that lock before the commit.
     KeptGuards,
+    /// A holder pays and is killed, after a transaction has read the account and before it takes the same lock.
+    KilledHolder,
 }
 
 impl Mix {
@@ -64,6 +66,7 @@ impl Mix {
             0..15 => mix.aim_at_checkouts(random),
             15..35 => mix.aim_at_plain_locks(random),
             35..45 => mix.aim_at_kept_guards(),
+            45..50 if !setup.has_locks_in_memory() => mix.aim_at_killed_holder(),
             _ => {}
         }
 
@@ -95,6 +98,11 @@ impl Mix {
     fn aim_at_kept_guards(&mut self) {
         self.theme = Theme::KeptGuards;
         self.guards = 25;
+        self.has_guest = true;
+    }
+
+    fn aim_at_killed_holder(&mut self) {
+        self.theme = Theme::KilledHolder;
         self.has_guest = true;
     }
 

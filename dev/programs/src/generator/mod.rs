@@ -73,10 +73,12 @@ impl Generator {
             Theme::Checkouts if self.random.percent(80) => Some(self.checkout(position)),
             Theme::PlainLocks if is_host => self.transaction_with_inner_lock(position),
             Theme::PlainLocks if is_guest => self.plain_holder(position),
+            Theme::KilledHolder if is_host => Some(self.payment_after_kill()),
+            Theme::KilledHolder if is_guest => Some(self.killed_payment()),
             Theme::KeptGuards if is_host => self.transaction_with_guard(position),
             _ => self.call(position, 0),
         };
-        if let Some(call) = call.as_mut().filter(|_| is_host) {
+        if let Some(call) = call.as_mut().filter(|_| is_host && self.mix.theme != Theme::KilledHolder) {
             self.invite_guest(call);
         }
         steps.extend(call.map(Step::Call));
@@ -260,7 +262,7 @@ impl Generator {
     fn isolation(&mut self, form: Form) -> Option<Isolation> {
         let chance = match form {
             Form::Transactional | Form::RequiresNew => self.mix.isolation,
-            Form::Begin | Form::Joined => self.mix.isolation / 3,
+            Form::Begin | Form::Joined => self.mix.isolation / 2,
             _ => return None,
         };
         if self.random.percent(chance) {

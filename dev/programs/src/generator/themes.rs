@@ -41,6 +41,13 @@ impl Generator {
             if inner.can_set_limits() && self.random.percent(70) {
                 inner.wait = Some(victim::SESSION * 3);
             }
+            // In the application's transaction, zklock must refuse this plain lock unless it only re-enters.
+            if self.random.percent(25) {
+                let account = self.mutex();
+                inner
+                    .body
+                    .insert(0, Step::Call(Call::new(Form::Unnamed, vec![account], vec![Step::Pay(account)])));
+            }
             call.body.push(Step::Call(inner));
         }
         Some(call)
@@ -49,6 +56,28 @@ impl Generator {
     /// Returns a plain lock of the service, or of another `Locks`.
     pub(super) fn plain_holder(&mut self, position: &Position) -> Option<Call> {
         self.call_from(&[Form::Standalone, Form::Outsider, Form::Killed], position, 0)
+    }
+
+    /// Returns a transaction that takes its snapshot, lets the guest run, and then pays under the guest's lock.
+    pub(super) fn payment_after_kill(&mut self) -> Call {
+        let account = self.mix.shared_mutexes[0];
+        let form = self.random.pick(&[Form::Joined, Form::UntilCommit, Form::Unnamed]);
+        let mut inner = Call::new(form, vec![account], vec![Step::Pay(account)]);
+        inner.wait = Some(victim::SESSION * 3);
+        let body = vec![Step::Read(account), Step::Invite(Duration::from_secs(1)), Step::Call(inner)];
+
+        if self.setup.has_takeover() && form != Form::Unnamed && self.random.percent(40) {
+            return Call::new(Form::Begin, Vec::new(), body);
+        }
+        let paths = Vec::from_iter(self.random.percent(50).then(|| self.private_mutex()));
+        let isolation = self.random.percent(self.mix.read_committed).then_some(Isolation::ReadCommitted);
+        Call { isolation, ..Call::new(Form::Transactional, paths, body) }
+    }
+
+    pub(super) fn killed_payment(&self) -> Call {
+        let account = self.mix.shared_mutexes[0];
+        let payment = Call::new(Form::Begin, Vec::new(), vec![Step::Pay(account)]);
+        Call::new(Form::Killed, vec![account], vec![Step::Call(payment)])
     }
 
     pub(super) fn transaction_with_guard(&mut self, position: &Position) -> Option<Call> {
