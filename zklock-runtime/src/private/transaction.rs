@@ -26,7 +26,6 @@ pub use crate::{
 };
 
 /// Replaces the path of a `#[transactional]` function, which takes no lock.
-#[expect(clippy::unnecessary_wraps, reason = "the generated code treats the result like that of `path`")]
 pub fn no_path() -> Result<LockPath, Error> {
     Ok(LockPath::none())
 }

@@ -57,11 +57,11 @@ async fn g10_a_cycle_of_the_longest_paths_has_one_victim(world: World) -> Outcom
 /// The list has more locks than one round of notes covers, and the cycle passes through the oldest of them.
 async fn g10_a_cycle_with_a_long_list_has_one_victim(world: World) -> Outcome {
     let [one, other] = processes(&world).await?;
-    let last = one.mutex("/99").acquire().await?;
+    let holder = one.mutex("/99").acquire().await?;
     let list = tokio::spawn(other.all((60..100).map(|number| format!("/{number}"))).acquire());
     queued(&one, "/99", 2).await?;
 
-    let single = soon("the end of the deadlock", lock_inside(last, one.mutex("/60")));
+    let single = soon("the end of the deadlock", lock_inside(holder, one.mutex("/60")));
     let list = async { soon("the end of the list", list).await.unwrap().map(drop) };
     let results: [_; 2] = tokio::join!(single, list).into();
     expect_one_victim(&results, &["/99", "/60"]);

@@ -115,7 +115,7 @@ impl Frame {
             return;
         };
         self.with_transaction_on(connection, |_, open| {
-            open.inner_locks.written.retain(|_, by| *by < hold.id())
+            open.inner_locks.written.retain(|_, by| *by < hold.id());
         });
     }
 

@@ -15,7 +15,10 @@ use super::{
     wait_for_turn,
 };
 #[cfg(feature = "postgres")]
-use crate::transaction::{look_up, store_in};
+use crate::{
+    call::transactional::once::look_up_beside,
+    transaction::{Backend, look_up, store_in},
+};
 use crate::{
     call::{
         granted::{Call, end},
@@ -23,7 +26,7 @@ use crate::{
         transactional::{
             after_commit,
             errors::before_joined_body,
-            once::{ResultCodec, look_up_beside, lookup_time, nested, replayed, serialized, set_replayed},
+            once::{ResultCodec, lookup_time, nested, replayed, serialized, set_replayed},
         },
     },
     error::{
@@ -33,8 +36,7 @@ use crate::{
     handle::locks::Locks,
     observe,
     transaction::{
-        Backend, BoxFuture, Claim, DynTransaction, Once, SqlError, State, interrupted,
-        joined::conflict::FailedPart,
+        BoxFuture, Claim, DynTransaction, Once, SqlError, State, interrupted, joined::conflict::FailedPart,
     },
 };
 

@@ -258,7 +258,7 @@ impl Store for QueueStore {
         self.shared.lock().reservations.hold_backs.has_slow_queue(path)
     }
 
-    #[cfg(feature = "sqlx")]
+    #[cfg(feature = "postgres")]
     fn has_moving_queue(&self, path: &LockPath) -> bool {
         self.shared.lock().queues.is_moving(path, Tick::now())
     }
