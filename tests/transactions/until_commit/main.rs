@@ -39,7 +39,8 @@ macro_rules! suite {
                 g06_a_paused_holder_is_freed_and_cannot_commit
                 g13_a_busy_lock_names_its_holder_and_leaves_the_transaction_unchanged
                 g10_a_transaction_locks_a_path_twice_despite_a_waiter
-                g13_one_of_two_transactions_with_opposite_orders_succeeds
+                g10_one_of_two_transactions_with_opposite_orders_gets_deadlock
+                g13_a_further_wait_ends_before_the_server_ends_the_transaction
                 a_rollback_to_a_savepoint_gives_the_lock_up
                 g02_a_transaction_above_read_committed_is_refused_and_stays_usable
                 g14_one_key_on_two_paths_runs_once

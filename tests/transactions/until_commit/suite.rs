@@ -155,16 +155,32 @@ pub(crate) async fn g10_a_transaction_locks_a_path_twice_despite_a_waiter(world:
     assert_eq!(count.unwrap(), 2);
 }
 
-pub(crate) async fn g13_one_of_two_transactions_with_opposite_orders_succeeds(world: World) {
+pub(crate) async fn g10_one_of_two_transactions_with_opposite_orders_gets_deadlock(world: World) {
     let (mut sorted, mut reversed) = (world.begin().await, world.begin().await);
     lock(&world.ours, "/a", &mut sorted).await;
-    // The next wait must end before the server ends this transaction.
-    world.theirs.mutex("/b").timeout(Duration::from_secs(2)).until_commit(&mut reversed).await.unwrap();
-    tokio::join!(lock(&world.ours, "/b", &mut sorted), async {
-        let error = world.theirs.mutex("/a").until_commit(&mut reversed).await.unwrap_err();
-        assert_eq!(error.kind(), "busy", "{error}");
-        reversed.run("ROLLBACK").await;
+    lock(&world.theirs, "/b", &mut reversed).await;
+
+    let sides = [(&world.ours, "/b", sorted), (&world.theirs, "/a", reversed)];
+    let [one, other] = sides.map(async |(locks, path, mut tx)| {
+        let result = locks.mutex(path).until_commit(&mut tx).await;
+        tx.run("ROLLBACK").await;
+        result
     });
+    let results = tokio::join!(one, other);
+    assert!(
+        matches!(&results, (Ok(_), Err(error)) | (Err(error), Ok(_)) if error.kind() == "deadlock"),
+        "{results:?}"
+    );
+}
+
+pub(crate) async fn g13_a_further_wait_ends_before_the_server_ends_the_transaction(world: World) {
+    let (mut holder, mut waiter) = (world.begin().await, world.begin().await);
+    lock(&world.ours, "/a", &mut holder).await;
+    world.theirs.mutex("/b").timeout(Duration::from_secs(2)).until_commit(&mut waiter).await.unwrap();
+
+    let error = world.theirs.mutex("/a").until_commit(&mut waiter).await.unwrap_err();
+    assert_eq!(error.kind(), "busy", "{error}");
+    waiter.run("ROLLBACK").await;
 }
 
 pub(crate) async fn a_rollback_to_a_savepoint_gives_the_lock_up(world: World) {

@@ -39,6 +39,32 @@ async fn g04_a_joined_call_excludes_a_plain_guard_until_the_commit_even_if_it_ha
     Ok(())
 }
 
+/// The server cannot see this cycle, because the plain lock waits only in the store's queue.
+#[tokio::test]
+async fn g10_a_deadlock_between_the_transaction_and_a_plain_lock_has_one_victim() -> Outcome {
+    let world = World::new(Library::Sqlx).await;
+    let mut tx = PgPool::connect(&world.url).await?.begin().await?;
+    joined(&world.ours, Then::Return, &mut tx).await?;
+    let guard = world.theirs.mutex("/b").acquire().await?;
+
+    let in_transaction = async {
+        let result = world.ours.mutex("/b").until_commit(&mut tx).await.map(drop);
+        tx.rollback().await.unwrap();
+        result
+    };
+    let plain = async {
+        let result = guard.run(world.theirs.mutex("/a").acquire()).await.flatten().map(drop);
+        drop(guard);
+        result
+    };
+    let results = soon("a victim", async { tokio::join!(Box::pin(in_transaction), Box::pin(plain)) }).await;
+    assert!(
+        matches!(results, (Ok(()), Err(Error::Deadlock { .. })) | (Err(Error::Deadlock { .. }), Ok(()))),
+        "{results:?}"
+    );
+    Ok(())
+}
+
 #[tokio::test]
 async fn g02_a_joined_call_above_read_committed_is_refused() -> Outcome {
     let world = World::new(Library::Sqlx).await;

@@ -301,7 +301,7 @@ pub enum Error {
         /// The requested path.
         path: LockPath,
         /// The paths that form the cycle, in the order in which their holders wait for each other. The list is empty
-        /// if PostgreSQL has found the cycle between transactions that the application began.
+        /// if PostgreSQL has found the cycle in the application's transaction, as happens with a cycle through a row lock.
         cycle: Vec<LockPath>,
         #[doc(hidden)]
         outcome: ErrorFacts,
