@@ -84,7 +84,7 @@ pub(super) async fn check_joining<DB: Database>(
     match level {
         Some(level) if level != wanted => Err(Error::config(format!(
             "the option `isolation` of `{function}` asks for {}, so that function cannot join a transaction at {}; \
-             give both the same level, or pass a pool",
+             give both the same level",
             wanted.sql(),
             level.sql()
         ))),

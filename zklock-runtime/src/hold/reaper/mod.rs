@@ -219,8 +219,7 @@ impl Reaper {
                 // `overrun` wakes the body, which can end on another thread before the warning is written.
                 let details = overrun_details(hold);
                 if hold.overrun() {
-                    log!(warn: function = hold.function(), path = %hold.path(), token = %hold.token(),
-                        held = ?hold.held_for(), "the lock was held past its timeout{details}");
+                    warn_of_overrun(hold, details);
                 } else if hold.is_kept() {
                     // The call returned after `take_due` found the lock overdue, and left the lock to
                     // an outer call's transaction.
@@ -326,6 +325,21 @@ fn overrun_details(hold: &Hold) -> &'static str {
     }
 }
 
+fn warn_of_overrun(hold: &Hold, details: &str) {
+    if hold.has_overdue_keeper() {
+        // The lock has only followed the deadline of a transaction, whose own lock gets the warning.
+        return;
+    }
+
+    if hold.path().is_none() {
+        log!(warn: function = hold.function(), held = ?hold.held_for(),
+            "a transaction without a lock was held past its timeout{details}");
+    } else {
+        log!(warn: function = hold.function(), path = %hold.path(), token = %hold.token(),
+            held = ?hold.held_for(), "the lock was held past its timeout{details}");
+    }
+}
+
 /// Releases the lock without its holder's cooperation, and logs a warning. From now on, another
 /// process may hold the path while the old holder's function is still running.
 fn force_release(hold: &Arc<Hold>) {
@@ -334,7 +348,7 @@ fn force_release(hold: &Arc<Hold>) {
     }
     // Do not warn for a reentrant call. The outer call keeps the lock, so no other process can get
     // it.
-    if !hold.is_nested() {
+    if !hold.is_nested() && !hold.path().is_none() {
         log!(warn: function = hold.function(), path = %hold.path(), token = %hold.token(),
             "lock released by force; the previous holder may still be running, so check its work outside the \
             database");
