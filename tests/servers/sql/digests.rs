@@ -74,14 +74,14 @@ async fn postgres_gets_the_advisory_keys_of_a_path() -> Outcome {
 }
 
 #[tokio::test]
-async fn a_postgres_transaction_lists_a_held_path_by_its_hash() -> Outcome {
+async fn a_postgres_transaction_lists_a_held_path_with_its_store() -> Outcome {
     let (url, _database) = empty::postgres().await?;
     let pool = PgPool::connect(&url).await?;
     let locks = Locks::database(pool.clone()).default_timeout(None).default_wait(None).await?;
     let mut tx = pool.begin().await?;
     locks.mutex("/a").until_commit(&mut tx).await?;
 
-    let read = "SELECT current_setting('zklock.held'), left(encode(sha256(ensemble || '/a'::bytea), 'hex'), 32) \
+    let read = "SELECT current_setting('zklock.held'), encode(ensemble || '/a'::bytea, 'hex') \
                 FROM zklock_fence WHERE path = '/a'";
     let (held, expected): (String, String) = query_as(read).fetch_one(&mut *tx).await?;
     assert_eq!(held.split_whitespace().next(), Some(&*expected));
