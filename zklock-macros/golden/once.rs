@@ -1,5 +1,16 @@
 impl Service {
     async fn pay(from: u64, key: &str, amount: u64) -> Result<Receipt, AppError> {
+        #[cfg(not(test))]
+        ::zklock::__private::declare! {
+            ::zklock::__private::DeclaredName { name : "shop::pay", scope :
+            ::zklock::__private::core::option::Option::Some("/accounts/{}/x"), locks :
+            ::zklock::__private::DeclaredLocks::Installed, database :
+            ::zklock::__private::core::option::Option::Some("Postgres"), function :
+            "pay", module : ::zklock::__private::core::module_path!(), closure : ||
+            ::zklock::__private::core::any::type_name_of_val(& || ()), file :
+            ::zklock::__private::core::file!(), line :
+            ::zklock::__private::core::line!(), }
+        }
         let path = ::zklock::__private::path(
             const {
                 &[

@@ -1,5 +1,16 @@
 impl Service {
     async fn pay(audit: &LockPath, to: &[u64], key: &str) -> Result<(), AppError> {
+        #[cfg(not(test))]
+        ::zklock::__private::declare! {
+            ::zklock::__private::DeclaredName { name : "pay", scope :
+            ::zklock::__private::core::option::Option::Some("pay"), locks :
+            ::zklock::__private::DeclaredLocks::Installed, database :
+            ::zklock::__private::core::option::Option::Some("Postgres"), function :
+            "pay", module : ::zklock::__private::core::module_path!(), closure : ||
+            ::zklock::__private::core::any::type_name_of_val(& || ()), file :
+            ::zklock::__private::core::file!(), line :
+            ::zklock::__private::core::line!(), }
+        }
         if false {
             use ::zklock::__private::parameter::methods::*;
             (&&&::zklock::__private::parameter::Parameter::<&LockPath, true>::PROBE)

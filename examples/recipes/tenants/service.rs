@@ -55,7 +55,7 @@ pub(crate) async fn sign_up(locks: &Locks, tenant: u32, #[tx] tx: &mut PgConnect
 
 #[zk_lock(
     path = "/tenants/{tenant}/accounts/{account}",
-    once(name = "deposit", key = "{tenant} {account} {key}", same = "{cents}", keep = "30d"),
+    once(name = "deposit_in_schema", key = "{tenant} {account} {key}", same = "{cents}", keep = "30d"),
     retry = 3,
     locks = locks,
     transactional
@@ -74,7 +74,7 @@ pub(crate) async fn deposit_in_schema(
 
 #[zk_lock(
     path = "/tenants/{tenant}/accounts/{account}",
-    once(name = "deposit", key = "{tenant} {account} {key}", same = "{cents}", keep = "30d"),
+    once(name = "deposit_in_row", key = "{tenant} {account} {key}", same = "{cents}", keep = "30d"),
     retry = 3,
     locks = locks,
     transactional
@@ -116,7 +116,7 @@ impl Tenant {
 
 #[zk_lock(
     path = "/tenants/{tenant}/accounts/{account}",
-    once(name = "deposit", key = "{tenant} {account} {key}", same = "{cents}", keep = "30d"),
+    once(name = "deposit_in_database", key = "{tenant} {account} {key}", same = "{cents}", keep = "30d"),
     retry = 3,
     locks = locks,
     transactional(pool = pool)

@@ -21,14 +21,9 @@ impl Expansion<'_> {
     pub(super) fn once(&self, once: &Once, path: &Ident) -> TokenStream {
         let rt = &self.rt;
         let core = quote!(#rt::core);
-        let Once { name, scope, key, same, span, keep } = once;
+        let Once { name, key, same, span, keep, .. } = once;
 
-        let scope = match scope {
-            Scope::Name => quote!(#core::option::Option::Some(#name)),
-            Scope::Template(template) => quote!(#core::option::Option::Some(#template)),
-            Scope::Path => quote!(#core::option::Option::None),
-        };
-
+        let scope = self.scope(once);
         let key_values = values(key, *span);
         let same_values = self.compared(same, *span);
         let key = self.parts(key);
@@ -71,6 +66,17 @@ impl Expansion<'_> {
             #set_keep
             let #answers = #codec;
             #with_equality
+        }
+    }
+
+    /// Generates the optional text under which the keys are stored.
+    pub(super) fn scope(&self, once: &Once) -> TokenStream {
+        let rt = &self.rt;
+        let name = &once.name;
+        match &once.scope {
+            Scope::Name => quote!(#rt::core::option::Option::Some(#name)),
+            Scope::Template(template) => quote!(#rt::core::option::Option::Some(#template)),
+            Scope::Path => quote!(#rt::core::option::Option::None),
         }
     }
 

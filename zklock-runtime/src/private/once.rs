@@ -7,6 +7,8 @@ pub mod same;
 
 use std::{fmt::Display, marker::PhantomData, panic::Location, sync::Arc};
 
+pub use inventory::submit as declare;
+
 use super::{Call, Limit, Request, transaction::Source};
 pub(super) use crate::call::transactional::once::ResultCodec;
 use crate::{
@@ -26,7 +28,7 @@ pub use crate::{
         engine::store_result,
         once::{answers, stored_result},
     },
-    transaction::{Once, OnceSpec, Replay},
+    transaction::{DeclaredLocks, DeclaredName, Once, OnceSpec, Replay},
 };
 
 /// Builds the idempotency key of a call. `key` and `same` have one value for each `Part::Value` of

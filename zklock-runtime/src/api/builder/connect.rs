@@ -49,7 +49,7 @@ impl LocksBuilder {
     ///
     /// # Errors
     ///
-    /// - [`Error::Config`] if the URL or an option is invalid.
+    /// - [`Error::Config`] if the URL or an option is invalid, or if two annotated functions share the `name` of `once`.
     /// - [`Error::Unavailable`] if no server responded within the connect timeout.
     /// - [`Error::Refused`] if the store rejected the credentials or a permission is missing.
     ///
@@ -100,7 +100,8 @@ impl LocksBuilder {
     ///
     /// # Errors
     ///
-    /// Returns [`Error::Config`] if the URL or an option is invalid.
+    /// Returns [`Error::Config`] if the URL or an option is invalid, or if two annotated functions share the `name`
+    /// of `once`.
     pub fn connect_lazy(mut self) -> Result<Locks, Error> {
         self.prepare()?;
         if self.url == "memory:" {
@@ -167,6 +168,8 @@ impl LocksBuilder {
             ));
         }
 
+        #[cfg(feature = "sqlx")]
+        crate::transaction::check_declared_names()?;
         #[cfg(feature = "sqlite")]
         address::check_trailing_blanks(&self.url)?;
         self.url = self.normalized_url();

@@ -4,7 +4,8 @@
 //! has what the `Locks` has learned about each pool, such as where its `tables` are, whether it
 //! reaches the `lock_tables`, which fence rows exist (`known_rows`), and whether the lock store may write
 //! them (`owners`). `create_table` creates a missing table, unless it would be a `second_table`.
-//! `once_names` refuses a second function with one `once` name, and `once_tables` remembers where keys are stored.
+//! A second function with one `once` name is refused by `declared_names` when the program connects, or else by
+//! `once_names` when it is called. `once_tables` remembers where keys are stored.
 //!
 //! `acquire` takes the connection for a call's own transaction, which `early` may have requested before the grant.
 //! `second_connection` and `maintenance` borrow connections for zklock's other statements. A `request` to the pool
@@ -15,6 +16,7 @@ mod acquire;
 mod availability;
 pub(super) mod create_table;
 pub(super) mod databases;
+pub(super) mod declared_names;
 pub(crate) mod early;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) mod idle_limit;
