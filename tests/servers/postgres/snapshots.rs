@@ -69,7 +69,7 @@ async fn no_call_keeps_a_snapshot_on_a_standby() -> Outcome {
 
 /// The index waits for the snapshot of a call that never touches its table.
 #[tokio::test]
-async fn an_overrun_names_the_index_that_waits_for_its_call() -> Outcome {
+async fn an_overrun_mentions_the_pool_when_an_index_waits_for_its_call() -> Outcome {
     #[zk_lock(path = "/migrations", locks = locks, timeout = timeout, transactional)]
     async fn migrate(
         locks: &Locks,
@@ -101,7 +101,7 @@ async fn an_overrun_names_the_index_that_waits_for_its_call() -> Outcome {
         timeout *= 2;
     };
     assert!(matches!(error, Error::Overrun { .. }), "{error}");
-    assert!(error.to_string().contains("`CREATE INDEX CONCURRENTLY`"), "{error}");
+    assert!(error.to_string().contains("a statement through the pool"), "{error}");
 
     // The server continues to build the first index, and a second one could deadlock with it.
     let builds = "SELECT FROM pg_stat_progress_create_index WHERE datname = current_database()";

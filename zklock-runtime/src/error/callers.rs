@@ -2,7 +2,7 @@
 //!
 //! A body can return an inner call's error as its own. If a separate transaction inside that body has committed, as
 //! with `requires_new`, a repeat of the enclosing call would commit that transaction again. The commit can also
-//! follow the error, so the error shares a flag with each enclosing call, and reads those flags when it is asked.
+//! follow the error, so the error shares a [`CallEnd`] with each enclosing call, and reads it when it is asked.
 
 #![cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "no database, no transaction"))]
 
@@ -18,24 +18,35 @@ use super::{Error, FailedAttempt, Topic};
 pub(crate) struct EnclosingCall {
     /// Whether a transaction inside the call may have been committed before the error occurred.
     had_committed: bool,
-    /// The call sets this flag if it fails after such a commit.
-    has_failed_after_commit: Arc<AtomicBool>,
+    end: Arc<CallEnd>,
+}
+
+/// What a call tells the errors of its inner calls when it fails.
+#[derive(Debug, Default)]
+pub(crate) struct CallEnd {
+    /// A transaction inside the call may have been committed.
+    pub(crate) follows_commit: AtomicBool,
+    /// The call has an idempotency key, and all of its writes were rolled back.
+    pub(crate) is_undone_with_key: AtomicBool,
 }
 
 impl EnclosingCall {
-    pub(crate) fn new(had_committed: bool, has_failed_after_commit: Arc<AtomicBool>) -> Self {
-        Self { had_committed, has_failed_after_commit }
+    pub(crate) fn new(had_committed: bool, end: Arc<CallEnd>) -> Self {
+        Self { had_committed, end }
     }
 
     /// Returns whether a repeat of this call might commit an inner transaction a second time.
     pub(super) fn forbids_repeat(&self) -> bool {
-        self.had_committed || self.has_failed_after_commit.load(Ordering::Acquire)
+        self.had_committed || self.end.follows_commit.load(Ordering::Acquire)
+    }
+
+    pub(super) fn is_undone_with_key(&self) -> bool {
+        self.end.is_undone_with_key.load(Ordering::Acquire)
     }
 
     /// Returns whether this call encloses the attempt that the option `retry` is judging, if there is one.
     pub(super) fn is_around_attempt(&self) -> bool {
-        let is_same =
-            |other: &Self| Arc::ptr_eq(&self.has_failed_after_commit, &other.has_failed_after_commit);
+        let is_same = |other: &Self| Arc::ptr_eq(&self.end, &other.end);
         FailedAttempt::with(|attempt| attempt.callers.iter().any(is_same))
     }
 }
@@ -76,15 +87,15 @@ mod tests {
     #[test]
     fn g12_every_variant_and_its_clones_learn_of_a_later_commit() {
         for error in samples() {
-            let flag = Arc::new(AtomicBool::new(false));
-            let linked = error.clone().inside(&[EnclosingCall::new(false, flag.clone())]);
+            let end = Arc::new(CallEnd::default());
+            let linked = error.clone().inside(&[EnclosingCall::new(false, end.clone())]);
             let clone = linked.clone();
             assert_eq!(clone.is_retryable(), error.is_retryable(), "{clone}");
             assert_eq!(crate::is_retryable(&clone), error.is_retryable(), "{clone}");
             assert_eq!(clone.may_have_committed(), error.may_have_committed(), "{clone}");
             assert_eq!(clone.to_string(), error.to_string());
 
-            flag.store(true, Ordering::Release);
+            end.follows_commit.store(true, Ordering::Release);
             for error in [linked, clone] {
                 assert!(!error.is_retryable() && !crate::is_retryable(&error), "{error}");
                 assert!(error.may_have_committed() && crate::may_have_committed(&error), "{error}");

@@ -34,6 +34,8 @@ use std::{convert::Infallible, error::Error as StdError, time::Duration};
 
 #[cfg(feature = "axum")]
 pub(crate) use self::axum::KEY_HEADER;
+#[cfg(feature = "sqlx")]
+pub(crate) use self::callers::CallEnd;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) use self::cause::is_tls_mistake;
 pub(crate) use self::{
@@ -458,7 +460,7 @@ pub enum LostReason {
     NodeGone,
     /// The lock's `timeout` elapsed, and zklock released the lock.
     Overrun,
-    /// `Locks::close` was called.
+    /// The `Locks` was closed, or the limit for its shutdown passed.
     Closed,
     /// The guard was released.
     Released,

@@ -38,8 +38,8 @@ impl Error {
     /// rejected the data, if the body ignored the error of a statement, or if a privilege is missing.
     /// [`TransactionEnded`](Self::TransactionEnded) is retryable only if a nested call ran into a deadlock
     /// or another conflict. Begin the outer transaction again in that case.
-    /// [`Overrun`](Self::Overrun) is not retryable, because the same call would probably exceed
-    /// its `timeout` again, unless the call has `once` and only a repeat can settle its outcome.
+    /// [`Overrun`](Self::Overrun) is retryable only for a call with `once`, whose client repeats the request until
+    /// it has a result. That includes the overrun of an inner call, once zklock has rolled back both calls.
     /// [`Database`](Self::Database) is not retryable if the pool has been
     /// closed, if the database rejected the credentials, if a privilege is missing, or if the
     /// transaction that the call was given is read-only or has ended without a conflict. While zklock
@@ -116,7 +116,12 @@ impl Error {
             | Self::Overloaded { .. }
             | Self::Unavailable { .. } => (true, false),
             Self::Lost { rolled_back, .. } => (*rolled_back || is_undone || has_key, !rolled_back),
-            Self::Overrun { rolled_back, .. } => (has_key, !rolled_back),
+            Self::Overrun { rolled_back, .. } if *rolled_back || is_undone => {
+                let has_key = has_key || facts.callers.iter().any(EnclosingCall::is_undone_with_key);
+                // The option `retry` repeats no overrun, even if the body has passed it on from an inner call.
+                (has_key && !FailedAttempt::with(|_| true), false)
+            }
+            Self::Overrun { .. } => (has_key, true),
             Self::NotCommitted { rolled_back, source, .. } if *rolled_back || is_undone => {
                 (!source.is_permanent() && !source.is_violation(), false)
             }

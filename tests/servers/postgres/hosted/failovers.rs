@@ -99,7 +99,7 @@ async fn g14_an_overrun_with_a_key_is_retryable_if_its_outcome_is_unknown() -> R
     let locks = in_memory(&PgPool::connect(&name.url(&old.url())).await?).await?;
     let error = error_after_begin(async |timeout| pay(&locks, timeout, || {}).await).await;
     assert!(matches!(error, Error::Overrun { .. }), "{error}");
-    assert_eq!(error.is_retryable(), error.may_have_committed(), "{error}");
+    assert!(error.is_retryable(), "{error}");
     assert!(error.to_string().contains("through the pool"), "{error}");
 
     // The server ends the transaction of a paused process in the same way, so no rollback can be confirmed.

@@ -7,6 +7,7 @@ mod keys;
 mod logs;
 mod nested_keys;
 mod outer;
+mod overruns;
 mod own_commit;
 #[path = "../../../common/payments/mod.rs"]
 mod payments;

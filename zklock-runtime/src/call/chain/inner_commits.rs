@@ -126,7 +126,14 @@ impl Frame {
         if let Some(body) = self.as_body().filter(|body| body.may_have_committed.load(Ordering::Acquire))
             && let Some(extras) = &mut *body.extras.lock()
         {
-            extras.has_failed_after_commit = None;
+            extras.end = None;
+        }
+    }
+
+    /// Tells the errors of the inner calls that this call has an idempotency key, and was rolled back completely.
+    pub(crate) fn note_undone_with_key(&self) {
+        if let Some(end) = self.as_body().and_then(|body| body.extras.lock().as_ref()?.end.clone()) {
+            end.is_undone_with_key.store(true, Ordering::Release);
         }
     }
 }
@@ -135,16 +142,16 @@ impl Frame {
 impl Body {
     fn link(&self) -> EnclosingCall {
         let mut extras = self.extras.lock();
-        let flag = extras.get_or_insert_default().has_failed_after_commit.get_or_insert_default();
-        EnclosingCall::new(self.may_have_committed.load(Ordering::Acquire), flag.clone())
+        let end = extras.get_or_insert_default().end.get_or_insert_default();
+        EnclosingCall::new(self.may_have_committed.load(Ordering::Acquire), end.clone())
     }
 
     /// Gives up the call's turn, and tells the errors of its inner calls if it has failed after a commit. Every
     /// end without [`Frame::note_success`] is a failure, including a panic and a cancellation.
     pub(super) fn end(&self) {
         let Some(extras) = self.extras.lock().take() else { return };
-        if let Some(flag) = &extras.has_failed_after_commit {
-            flag.store(self.may_have_committed.load(Ordering::Acquire), Ordering::Release);
+        if let Some(end) = &extras.end {
+            end.follows_commit.store(self.may_have_committed.load(Ordering::Acquire), Ordering::Release);
         }
     }
 }

@@ -9,6 +9,7 @@
 //! 3. If that abort takes another grace period, the reaper releases the lock anyway. The fence row
 //!    then protects the next holder (G2).
 
+mod messages;
 mod table;
 
 use std::{
@@ -26,7 +27,7 @@ use crate::{
         thread::Background,
     },
     error::LostReason,
-    hold::{Hold, Overseer, State},
+    hold::{Hold, Overseer, State, Warning},
     observe::log,
     sync::{Mutex, wait_until},
 };
@@ -217,9 +218,9 @@ impl Reaper {
             Phase::Deadline if !due.is_claimed && matches!(hold.state(), State::Ended(_)) => hold.release(),
             Phase::Deadline => {
                 // `overrun` wakes the body, which can end on another thread before the warning is written.
-                let details = overrun_details(hold);
+                let details = messages::overrun_details(&hold.call());
                 if hold.overrun() {
-                    warn_of_overrun(hold, details);
+                    messages::overrun(hold, details);
                 } else if hold.is_kept() {
                     // The call returned after `take_due` found the lock overdue, and left the lock to
                     // an outer call's transaction.
@@ -230,9 +231,7 @@ impl Reaper {
                     // The deadline has moved. Cancel the grace period and wait for the new deadline.
                     self.step(hold, Phase::Grace, hold.deadline(), Phase::Deadline);
                 } else if hold.state() == State::Committing {
-                    log!(warn: function = hold.function(), path = %hold.path(),
-                        "the lock's timeout passed while COMMIT is in flight; zklock keeps the lock and is \
-                        waiting for the database's reply");
+                    messages::slow_commit(hold);
                 }
             }
             Phase::Kept => {
@@ -264,31 +263,8 @@ impl Reaper {
         }
 
         let transaction = hold.transaction();
-        let has_body = hold.has_body();
-        let what = if hold.is_blocking() {
-            "a blocking function is still running after its lock has ended. zklock cannot stop a thread and is \
-             releasing the lock, so the next holder may run beside this function; call `Guard::check` between \
-             its steps, and make sure that its `timeout` is long enough"
-        } else if has_body {
-            "the locked function does not yield (the body blocks its thread, or its future is not polled). \
-             zklock is aborting the transaction and releasing the lock, so the function's COMMIT will be \
-             refused; check the function for blocking calls"
-        } else if transaction.is_some() {
-            "a transaction has not ended, although its body has stopped. Either the Tokio runtime of the call is \
-             not running its tasks (it is blocked, or is single-threaded and outside `block_on`), or the \
-             database is down or slow. zklock is aborting the transaction and releasing the lock"
-        } else if hold.has_plain_guard() {
-            "a `Guard` was kept after its lock had ended. zklock is releasing the lock, so the code that \
-             owns the guard keeps running without protection; run such code in `Guard::run` to stop the \
-             code in time"
-        } else {
-            "a call has not released its lock in time, although its body is not running. Either the Tokio runtime \
-             of the call is overloaded or blocked, or the call is waiting for the database. zklock is releasing \
-             the lock"
-        };
-        log!(error: function = hold.function(), path = %hold.path(), token = %hold.token(),
-            held = ?hold.held_for(),
-            "{what}");
+        let has_body = hold.call().has_body();
+        messages::late_release(hold, transaction.is_some());
 
         match transaction {
             None => force_release(hold),
@@ -299,6 +275,7 @@ impl Reaper {
                     // error only if the user's function may still use the transaction.
                     if let Err(error) = transaction.stop().await
                         && has_body
+                        && hold.claim_warning(Warning::FailedAbort)
                     {
                         log!(error: function = hold.function(), path = %hold.path(), %error,
                             "the transaction could not be aborted from a second connection. zklock releases \
@@ -312,34 +289,6 @@ impl Reaper {
     }
 }
 
-/// Returns the advice for a `hold` that has exceeded its `timeout`. It blames the holder's work only if that may be
-/// running.
-fn overrun_details(hold: &Hold) -> &'static str {
-    if hold.has_body() && !hold.is_blocking() {
-        ", stopping the body; do less work, or increase `timeout`"
-    } else if hold.is_blocking() || hold.has_plain_guard() {
-        "; do less work, or increase `timeout`"
-    } else {
-        " while no body was running; the call was probably waiting for a connection or for a server's reply, so \
-         check the pool and the servers before you increase `timeout`"
-    }
-}
-
-fn warn_of_overrun(hold: &Hold, details: &str) {
-    if hold.has_overdue_keeper() {
-        // The lock has only followed the deadline of a transaction, whose own lock gets the warning.
-        return;
-    }
-
-    if hold.path().is_none() {
-        log!(warn: function = hold.function(), held = ?hold.held_for(),
-            "a transaction without a lock was held past its timeout{details}");
-    } else {
-        log!(warn: function = hold.function(), path = %hold.path(), token = %hold.token(),
-            held = ?hold.held_for(), "the lock was held past its timeout{details}");
-    }
-}
-
 /// Releases the lock without its holder's cooperation, and logs a warning. From now on, another
 /// process may hold the path while the old holder's function is still running.
 fn force_release(hold: &Arc<Hold>) {
@@ -349,9 +298,7 @@ fn force_release(hold: &Arc<Hold>) {
     // Do not warn for a reentrant call. The outer call keeps the lock, so no other process can get
     // it.
     if !hold.is_nested() && !hold.path().is_none() {
-        log!(warn: function = hold.function(), path = %hold.path(), token = %hold.token(),
-            "lock released by force; the previous holder may still be running, so check its work outside the \
-            database");
+        messages::forced_release(hold);
     }
     hold.force_release();
 }

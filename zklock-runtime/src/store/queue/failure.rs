@@ -102,15 +102,16 @@ impl<S: Server> SessionTask<S> {
         // Stop the callers' wait for a release that has failed even after a pause.
         let is_stuck = is_retry && part == Part::Removals;
         let releases = if is_stuck { state.queues.take_done_of(&batch.leaves) } else { Vec::new() };
+        let must_warn = !is_retry && state.limits.pause_warning.try_pass(Tick::now());
         drop(state);
         for release in releases {
             release.failed(error.clone());
         }
 
-        if !is_retry {
+        if must_warn {
             log!(warn: path = path.as_ref().map(LockPath::as_str), %error,
                 "the requests for one path keep failing, so that lock may be unavailable; zklock retries \
-                them separately from those for other paths");
+                them separately from those for other paths. This is logged at most once a minute");
         }
     }
 }

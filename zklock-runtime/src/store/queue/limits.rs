@@ -9,7 +9,7 @@
 use std::{collections::BTreeMap, ops::Bound, time::Duration};
 
 use super::server::Batch;
-use crate::{background::clock::Tick, error::Error, path::LockPath};
+use crate::{background::clock::Tick, error::Error, observe::Throttle, path::LockPath};
 
 #[derive(Debug)]
 pub(super) struct Limits {
@@ -26,6 +26,8 @@ pub(super) struct Limits {
     /// All paused work shares this timer, so that any number of failing paths leaves most of the
     /// connection's time to the others.
     retry_at: Tick,
+    /// One cause can pause many paths, such as all those of a list.
+    pub(super) pause_warning: Throttle,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,6 +73,7 @@ impl Limits {
             retry: None,
             last_retry: None,
             retry_at: Tick::from_nanos(0),
+            pause_warning: Throttle::default(),
         }
     }
 

@@ -13,9 +13,10 @@ use zookeeper_client as zk;
 
 use super::{exists::is_same_node, node::Node};
 use crate::{
+    background::clock::Tick,
     backoff::Backoff,
     hold::Done,
-    observe::log,
+    observe::{Throttle, log},
     store::{
         Deletes,
         zookeeper::{
@@ -37,6 +38,8 @@ pub(crate) struct Janitor {
     pending: AtomicUsize,
     retries: AtomicU64,
     refusals: AtomicU64,
+    /// A missing permission usually concerns many nodes, such as all those of a list.
+    refusal_warning: Throttle,
 }
 
 impl Janitor {
@@ -208,10 +211,11 @@ impl Job {
 
     fn on_refusal(&mut self, reason: zk::Error) {
         self.session.janitor.refusals.fetch_add(1, Ordering::Relaxed);
-        if !std::mem::replace(&mut self.is_refused, true) {
+        let is_first = !std::mem::replace(&mut self.is_refused, true);
+        if is_first && self.session.janitor.refusal_warning.try_pass(Tick::now()) {
             log!(error: node = &*self.node.path(), %reason, "a lock node cannot be deleted, so other \
                 processes cannot acquire the lock until this process's session ends; grant the DELETE \
-                permission on the parent node");
+                permission on the parent node. This is logged at most once a minute");
         }
 
         // An operator may now delete our node by hand, and the next holder would create its node at

@@ -6,7 +6,7 @@ use super::{Live, Session, watch_budget::WatchPermit};
 use crate::{
     background::clock::Tick,
     error::LostReason,
-    hold::{Contender, Grant, Hold},
+    hold::{Contender, Grant, Hold, Warning},
     observe::log,
     store::zookeeper::{
         call::claim::PendingGrant,
@@ -89,9 +89,10 @@ impl Session {
         let hold = self.nodes.lock().live.get(&node.key()).and_then(Live::hold);
         if let Some(hold) = hold
             && hold.end(LostReason::NodeGone)
+            && hold.claim_warning(Warning::Broken)
         {
-            log!(warn: path = %hold.path(), "another client deleted the node of a held lock, so this process \
-                has lost the lock; check who broke the lock");
+            log!(warn: path = %hold.path(), paths = hold.list_length(), "another client deleted the node of a \
+                held lock, so this process has lost the lock; check who broke the lock");
         }
     }
 
