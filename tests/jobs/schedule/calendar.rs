@@ -116,10 +116,10 @@ async fn a_wrong_pattern_or_zone_fails_when_it_is_scheduled_or_called() {
     for (pattern, zone, cause) in [
         ("", "UTC", "needs five fields"),
         ("0 3 * *", "UTC", "needs five fields"),
-        ("0 0 3 * * ? 2030", "UTC", "needs five fields"),
+        ("0 0 3 * * ? 2030", "UTC", "if it is a year"),
         ("0 24 * * *", "UTC", "out of bounds"),
         ("? 3 * * *", "UTC", "illegal character"),
-        ("0 0 0 L-3 * *", "UTC", "is invalid"),
+        ("0 0 0 L-3 * *", "UTC", "`L` for the last day"),
         ("@reboot", "UTC", "not supported"),
         ("0 0 30 2 *", "UTC", "no date matches"),
         ("0 0 0 13 * FRI", "UTC", "\"both\" in Spring"),

@@ -1,6 +1,7 @@
 //! The periods of a cron pattern. croner and jiff do the calendar, and this module refuses the patterns on whose meaning
-//! Unix and Spring disagree.
+//! Unix and Spring disagree. `mistakes` says what to write in place of the syntax of other schedulers.
 
+mod mistakes;
 #[cfg(test)]
 mod tests;
 
@@ -11,6 +12,10 @@ use jiff::{
     Timestamp,
     tz::{TimeZone, TimeZoneDatabase},
 };
+
+/// Follows the parser's own error, which often names neither the field nor a remedy.
+const SYNTAX: &str = "write the minute (0-59), hour (0-23), day (1-31), month (1-12) and weekday (0-7 or `MON`), each \
+    as `*`, `5`, `1-5`, `*/5` or a list of those. A sixth field is the second, and comes first";
 
 /// A pattern in a time zone.
 #[derive(Debug)]
@@ -59,6 +64,10 @@ impl Cron {
 
 /// Parses the fields of a pattern. An error is a relative clause.
 fn parse(fields: &[&str]) -> Result<croner::Cron, String> {
+    if let Some(mistake) = mistakes::find(fields) {
+        return Err(mistake);
+    }
+
     let is_nickname = matches!(fields, [name] if name.starts_with('@'));
     if !is_nickname && !matches!(fields.len(), 5 | 6) {
         return Err(
@@ -70,7 +79,10 @@ fn parse(fields: &[&str]) -> Result<croner::Cron, String> {
     // Sloppy ranges allow Spring's `0/15`.
     let parse_with = |rule| {
         let parser = CronParser::builder().year(Year::Disallowed).sloppy_ranges(true).fixed_time_rule(rule);
-        parser.build().parse(&fields.join(" ")).map_err(|error| format!("which is invalid: {error}"))
+        parser
+            .build()
+            .parse(&fields.join(" "))
+            .map_err(|error| format!("which is invalid ({error}); {SYNTAX}"))
     };
 
     // A pattern that names hours fires once for each local time, also if the clocks repeat or skip that time. By default,
