@@ -40,9 +40,9 @@ async fn main() -> Result<()> {
     let locks = Locks::database(pool.clone()).await?;
 
     // Every instance spawns the sender. zklock logs a failed term, and then starts another.
-    tokio::spawn(locks.lead("/outbox", move |term| {
+    tokio::spawn(locks.lead_with("/outbox", move |term| {
         let pool = pool.clone();
-        async move { Ok(send_messages(&term, &pool, &Console).await?) }
+        async move { send_messages(&term, &pool, &Console).await }
     }));
     ship(&locks, order).await?;
 

@@ -19,6 +19,17 @@ async fn the_log_says_why_no_work_is_done() {
     expect_that("the failure", || log::count(&["/mailer", "the context: the root cause"]) > 0).await;
 }
 
+#[tokio::test]
+async fn the_causes_of_an_anyhow_error_reach_the_log() {
+    async fn work(_: zklock::Term) -> anyhow::Result<()> {
+        Err(std::io::Error::other("the root cause")).context("the context")
+    }
+
+    log::start();
+    tokio::spawn(Locks::memory().lead_with("/anyhow", work));
+    expect_that("the failure", || log::count(&["/anyhow", "the context: the root cause"]) > 0).await;
+}
+
 /// Starts a leader that blocks its own runtime until the returned sender is dropped.
 async fn hung_leader(locks: &Locks, path: &'static str) -> (zklock::Term, mpsc::Sender<()>) {
     let (unblock, blocked) = mpsc::channel();

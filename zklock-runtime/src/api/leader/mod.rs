@@ -44,6 +44,8 @@ impl Locks {
     /// # }
     /// ```
     ///
+    /// For a function that returns `anyhow::Result` or another error type, use [`lead_with`](Self::lead_with).
+    ///
     /// `work` is called once for each [`Term`]. A term ends in one of these ways:
     ///
     /// - `work` returns `Ok`. This process rejoins the queue behind the other instances.
@@ -74,18 +76,54 @@ impl Locks {
     pub fn lead<P, W, F>(
         &self,
         path: P,
-        mut work: W,
+        work: W,
     ) -> impl Future<Output = Result<(), Error>> + Send + use<P, W, F>
     where
         P: TryInto<LockPath, Error: Into<Error>>,
         W: FnMut(Term) -> F + Send + 'static,
         F: Future<Output = Result<(), Box<dyn StdError + Send + Sync>>> + Send + 'static,
     {
+        // A generic error type could not be inferred for an async block that ends with `Ok(())`.
+        self.lead_with(path, work)
+    }
+
+    /// Does the same as [`lead`](Self::lead) for work that names its error type, such as `anyhow::Error`.
+    ///
+    /// ```no_run
+    /// # use zklock_runtime as zklock;
+    /// async fn index(term: zklock::Term) -> std::io::Result<()> {
+    ///     term.stopping().await;
+    ///     Ok(())
+    /// }
+    ///
+    /// # fn start(locks: zklock::Locks) {
+    /// tokio::spawn(locks.lead_with("/indexer", index));
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as `lead`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future ends the current term and withdraws this process from the election.
+    pub fn lead_with<P, W, F, E>(
+        &self,
+        path: P,
+        mut work: W,
+    ) -> impl Future<Output = Result<(), Error>> + Send + use<P, W, F, E>
+    where
+        P: TryInto<LockPath, Error: Into<Error>>,
+        W: FnMut(Term) -> F + Send + 'static,
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Into<Box<dyn StdError + Send + Sync>>,
+    {
         let locks = self.clone();
         let path = path.try_into().map_err(Into::into);
         let work: Work = Box::new(move |term| {
             let work = work(term);
-            Box::pin(async { work.await.map_err(|error| with_sources(&*error)) })
+            Box::pin(async { work.await.map_err(|error| with_sources(&*error.into())) })
         });
         let function = type_name::<W>().trim_end_matches("::{{closure}}");
 
