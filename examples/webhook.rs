@@ -36,10 +36,11 @@ async fn main() -> anyhow::Result<()> {
 
     let service = router(Shop { locks: locks.clone(), pool, provider: SlowProvider });
     let listener = tokio::net::TcpListener::bind("127.0.0.1:8080").await?;
-    axum::serve(listener, service).with_graceful_shutdown(locks.drain_on_signal()?).await?;
+    let server = axum::serve(listener, service).with_graceful_shutdown(locks.drain_on_signal()?);
 
-    // The server does not wait for the calls whose senders have hung up, but `shutdown` does.
-    anyhow::ensure!(locks.shutdown(Duration::from_secs(25)).await, "some captures did not finish");
+    // The server does not wait for the calls whose senders have hung up, but the shutdown does.
+    let is_clean = locks.shutdown_after(server, Duration::from_secs(25)).await?;
+    anyhow::ensure!(is_clean, "some captures did not finish");
     Ok(())
 }
 

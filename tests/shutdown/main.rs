@@ -18,6 +18,7 @@ mod graceful;
 mod lists;
 #[cfg(feature = "_all-tests")]
 mod runtime_end;
+mod server;
 #[cfg(unix)]
 mod signals;
 #[cfg(feature = "_all-tests")]

@@ -1,6 +1,9 @@
 //! Signals to a child process that has called `drain_on_signal`.
 
-use std::{env, time::Duration};
+use std::{
+    env,
+    time::{Duration, Instant},
+};
 
 use zklock::{Error, Locks, zk_lock};
 use zklock_fixtures::{
@@ -25,13 +28,43 @@ fn a_signal_drains_a_blocked_runtime_and_its_job_finishes() -> Outcome {
     Ok(())
 }
 
-pub(crate) async fn child() -> Outcome {
-    if env::var(ROLE).is_err() {
-        return Ok(());
+/// The child hangs after its `Locks` has closed, as it would while a request keeps its pool from closing.
+#[test]
+fn a_later_ctrl_c_ends_the_process() -> Outcome {
+    let child = Child::start("hanging", &[])?;
+    child.says("started")?;
+    let first = Instant::now();
+    child.signal(Signal::Interrupt)?;
+
+    // The child's output closes when it ends.
+    child.says("closed")?;
+    while child
+        .says_within(Duration::from_millis(100), "nothing")
+        .is_err_and(|error| error.to_string().contains("timed out"))
+    {
+        assert!(first.elapsed() < PATIENCE, "the child ignores Ctrl-C");
+        child.signal(Signal::Interrupt)?;
     }
+
+    assert!(first.elapsed() >= Duration::from_secs(1), "an immediate repeat has ended the child");
+    let status = child.ends().unwrap_err().to_string();
+    assert!(status.contains("130"), "{status}");
+    Ok(())
+}
+
+pub(crate) async fn child() -> Outcome {
+    let Ok(role) = env::var(ROLE) else { return Ok(()) };
 
     let locks = Locks::memory();
     let draining = locks.drain_on_signal()?;
+    if role == "hanging" {
+        say("started");
+        draining.await;
+        locks.close().await;
+        say("closed");
+        return std::future::pending().await;
+    }
+
     let own = locks.clone();
     locks.schedule(move || report(own.clone()))?;
 

@@ -4,9 +4,9 @@
 //! `after_commit`, and break each pooled connection that the worker has opened. The handlers therefore pass every
 //! call and every query to `MainRuntime`. Health checks and middleware must do the same, and jobs start from `main`.
 //!
-//! After SIGTERM, running requests get `shutdown_timeout`, and `shutdown` then waits for the remaining calls and
-//! receipts. Keep the sum of both limits below the time after which the process is killed. After SIGINT or SIGQUIT,
-//! actix-web drops the handlers at once, but `shutdown` still waits for their calls.
+//! After SIGTERM, running requests, calls and receipts share the limit of `shutdown_after`. Keep it below the time
+//! after which the process is killed. After SIGINT or SIGQUIT, actix-web drops the handlers at once, but the shutdown
+//! still waits for their calls.
 //!
 //! ```sh
 //! DATABASE_URL=postgres://localhost/shop cargo run -p actix_service
@@ -49,7 +49,7 @@ async fn main() -> anyhow::Result<()> {
         .outage_wait(Duration::from_secs(1))
         .await?;
     locks.install();
-    // actix-web listens for signals itself. This also keeps jobs and terms from starting during its shutdown.
+    // actix-web listens for signals itself. This starts the limit of the shutdown, and stops new jobs and terms.
     drop(locks.drain_on_signal()?);
 
     // Take the handle here, because the closure of `HttpServer::new` runs on each worker.
@@ -60,15 +60,14 @@ async fn main() -> anyhow::Result<()> {
             .route("/accounts/{account}/payments/{key}", web::put().to(put_payment))
     });
     let address = env::var("ADDRESS").unwrap_or_else(|_| "127.0.0.1:8080".to_owned());
-    let server = server.workers(4).shutdown_timeout(15).bind(address)?;
+    let server = server.workers(4).bind(address)?;
     tracing::info!("serving http://{}", server.addrs()[0]);
-    let outcome = server.run().await;
+    let server = async { server.run().await.inspect(|()| tracing::info!("the server has stopped")) };
 
-    tracing::info!("the server has stopped");
-    let is_clean = locks.shutdown(Duration::from_secs(10)).await;
+    let is_clean = locks.shutdown_after(server, Duration::from_secs(25)).await?;
     anyhow::ensure!(is_clean, "some calls or receipts did not finish; see the log");
     pool.close().await;
-    Ok(outcome?)
+    Ok(())
 }
 
 /// Runs work on the runtime of `main`, which outlives all workers.

@@ -2,6 +2,7 @@
 
 use std::{io, sync::Arc};
 
+use super::signals::{self, Signals};
 use crate::{handle::locks::Locks, observe::log};
 
 impl Locks {
@@ -32,12 +33,15 @@ impl Locks {
     ///
     /// The signals are Ctrl-C and SIGTERM, with which Docker, Kubernetes and systemd stop a service. On Windows, the
     /// system's shutdown event replaces SIGTERM. They drain the `Locks` even if nothing polls the future. **From this
-    /// call on, these signals no longer end the process,** so return from `main` after the shutdown.
+    /// call on, these signals no longer end the process,** so return from `main` after the shutdown. Only a further
+    /// Ctrl-C does, with the status 130, if it comes at least a second after the first signal.
+    ///
+    /// Call this method early. Process 1 of a container ignores a signal that arrives before that.
     ///
     /// ```no_run
     /// # use zklock_runtime as zklock;
     /// # async fn serve(locks: zklock::Locks) -> std::io::Result<()> {
-    /// // With axum, pass this future to `with_graceful_shutdown` instead.
+    /// // A program with a server uses `shutdown_after` instead.
     /// locks.drain_on_signal()?.await;
     /// locks.shutdown(std::time::Duration::from_secs(20)).await;
     /// # Ok(()) }
@@ -45,7 +49,7 @@ impl Locks {
     ///
     /// # Errors
     ///
-    /// Fails if the operating system refuses to install a signal handler.
+    /// Fails if the operating system refuses to install a signal handler or to start a thread.
     ///
     /// # Panics
     ///
@@ -57,13 +61,13 @@ impl Locks {
     pub fn drain_on_signal(&self) -> io::Result<impl Future<Output = ()> + Send + use<>> {
         // The background thread listens, because a body may be blocking the application's runtime.
         if !self.is_closed() {
-            let _context = self.background().handle().enter();
-            let signal = stop_signal()?;
+            signals::exit_on_second_interrupt()?;
+            let mut signals = Signals::install(self.background().handle())?;
 
             // A strong reference would keep the session open after the user has dropped the `Locks`.
             let weak = Arc::downgrade(&self.0);
             self.background().serve(async move {
-                signal.await;
+                signals.next().await;
                 if let Some(locks) = weak.upgrade().map(Self) {
                     locks.drain();
                     log!(info: "this process was asked to stop, so it starts no more jobs or terms");
@@ -74,25 +78,4 @@ impl Locks {
         let locks = self.clone();
         Ok(async move { locks.draining().await })
     }
-}
-
-/// Installs the handlers, and returns a future that completes at the first signal.
-fn stop_signal() -> io::Result<impl Future<Output = ()>> {
-    #[cfg(unix)]
-    let (mut terminate, mut interrupt) = {
-        use tokio::signal::unix::{SignalKind, signal};
-        (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?)
-    };
-    #[cfg(windows)]
-    let (mut terminate, mut interrupt) = {
-        use tokio::signal::windows::{ctrl_c, ctrl_shutdown};
-        (ctrl_shutdown()?, ctrl_c()?)
-    };
-
-    Ok(async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    })
 }
