@@ -109,6 +109,8 @@ pub use zklock_runtime::IdempotencyKey;
 pub use zklock_runtime::MetricsObserver;
 #[doc(hidden)]
 pub use zklock_runtime::private as __private;
+#[doc(inline)]
+pub use zklock_runtime::private::Due;
 pub use zklock_runtime::{
     Admin, CallInfo, Cause, Commits, Deletes, Ensemble, EntryKind, Error, Event, FencingToken, FromLockError,
     Guard, Health, HeldLock, HoldPhase, JobOutcome, JobRecord, Lock, LockEntry, LockPage, LockPath,

@@ -3,11 +3,14 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod at_least;
+mod inner_waits;
 mod leaders;
 mod once_per;
 #[cfg(feature = "_all-tests")]
 mod open_transactions;
 mod schedule;
+#[cfg(feature = "_all-tests")]
+mod transactional;
 
 #[cfg(feature = "_all-tests")]
 #[tokio::test]

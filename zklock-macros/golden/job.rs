@@ -40,6 +40,7 @@ impl Service {
             ),
             ::zklock::__private::core::time::Duration::new(300u64, 0u32),
             3,
+            ::zklock::__private::JobKind::Plain,
         );
         let out = match enter.await {
             ::zklock::__private::core::result::Result::Ok(

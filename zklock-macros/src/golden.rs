@@ -104,6 +104,25 @@ fn job() {
 }
 
 #[test]
+fn transactional_job() {
+    golden(
+        "transactional_job",
+        &quote!(
+            path = "/jobs/payout",
+            cron = "0 3 * * *",
+            zone = "Europe/Berlin",
+            timeout = "10m",
+            transactional
+        ),
+        &quote! {
+            async fn payout(#[due] due: Due, #[tx] tx: &mut PgConnection) -> Result<(), AppError> {
+                pay(due.date(), tx).await
+            }
+        },
+    );
+}
+
+#[test]
 fn once() {
     golden(
         "once",

@@ -79,7 +79,7 @@ use crate::{
 /// | `ignore_transactions` | Releases an [inner lock](../zklock/manual/reference/attribute/index.html#inner-locks) on return. **The lock must guard nothing that the transaction reads or writes.** |
 /// | `once(name = .., key = ..)` | Commits at most once per [key](../zklock/manual/guides/once/index.html). Besides `name` and `key`, it takes `same`, `skip`, `keep` and `scope`. It needs `transactional`, or `until_commit` on PostgreSQL. |
 /// | `retry = 3`, `retry_if = function` | [Repeats](../zklock/manual/guides/retries/index.html) a `transactional` call after a conflict. |
-/// | `once_per = "5m"`, `attempts = 3` | Runs a [job](../zklock/manual/guides/jobs/index.html) once per period. It needs a `timeout`, and has no transaction. |
+/// | `once_per = "5m"`, `attempts = 3` | Runs a [job](../zklock/manual/guides/jobs/index.html) once per period. It needs a `timeout`, and may be `transactional` and take `#[due] due: Due`. |
 /// | `cron = "0 3 * * *"`, `zone = "Europe/Berlin"` | Replaces `once_per` with the times of a pattern, by default in UTC. It needs the feature `cron`. |
 /// | `skip(pool)` | Lists the parameters of a job that are not in its path. One run serves all their values. |
 /// | `at_least = "30s"` | Keeps the lock this long from its grant. It needs a `wait`, and has no transaction. |

@@ -23,6 +23,7 @@ fn child() -> Outcome {
             "hold" => hold().await,
             "job" => jobs::child().await,
             "lead" => leading::child().await,
+            "payout" => jobs::transactional::child().await,
             "schedule" => jobs::scheduled::child().await,
             "forms" => forms::child().await,
             "write" => write().await,

@@ -157,19 +157,6 @@ async fn a_deployment_at_noon_closes_no_day_and_downtime_repeats_only_the_latest
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deployment_that_moves_the_time_does_not_repeat_the_day() -> Outcome {
-    let (locks, _) = at("2026-06-01T02:00Z").await?;
-    let runs = Runs::default();
-    schedule(&locks, "0 3 1 * *", "UTC", &runs)?;
-    sleep(Duration::from_hours(10)).await;
-
-    schedule(&locks, "0 4 * * *", "UTC", &runs)?;
-    sleep(Duration::from_hours(24)).await;
-    assert_eq!(times(&runs, "UTC", "%d %R"), ["01 03:00", "02 04:00"]);
-    Ok(())
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_direct_call_runs_once_for_the_latest_time() -> Outcome {
     let (locks, clock) = at("1970-01-01T00:00Z").await?;
     let job = locks.mutex("/job").timeout(None).cron("0 3 * * *", "UTC");

@@ -6,6 +6,7 @@ mod failures;
 #[cfg(feature = "_all-tests")]
 mod idle;
 mod refusals;
+mod times;
 
 use std::{
     sync::{Arc, Mutex},
@@ -35,7 +36,7 @@ impl Runs {
 }
 
 /// Does what `zklock jobs --reset` does.
-async fn reset(locks: &Locks, path: &str) -> Outcome {
+pub(crate) async fn reset(locks: &Locks, path: &str) -> Outcome {
     let stored = __private::read_job(&locks.admin(), &LockPath::new(path)?).await?.ok_or("no such job")?;
     let guard = locks.mutex(path).timeout(Duration::from_mins(1)).acquire().await?;
     assert!(__private::reset_job(&guard, stored).await?);

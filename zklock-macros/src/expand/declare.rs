@@ -21,10 +21,12 @@ impl Expansion<'_> {
     pub(super) fn declare_once_name(&self) -> Option<TokenStream> {
         let Self { plan, rt, name: function, .. } = self;
         let core = quote!(#rt::core);
-        let once = plan.once.as_ref().filter(|_| self.sig.generics.type_params().next().is_none())?;
+        let name = plan.once_name().filter(|_| self.sig.generics.type_params().next().is_none())?;
 
-        let name = &once.name;
-        let scope = self.scope(once);
+        let scope = plan
+            .once
+            .as_ref()
+            .map_or_else(|| quote!(#core::option::Option::Some(#name)), |once| self.scope(once));
         let locks = self.declared_locks();
         let database = self.written_database().map_or_else(
             || quote!(#core::option::Option::None),

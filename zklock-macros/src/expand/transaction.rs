@@ -30,6 +30,7 @@ impl Expansion<'_> {
         let spec = self.transaction_spec(transaction);
         let lend_guard = self.lend_guard();
         let (source, pool) = self.source(source);
+        let has_key = self.plan.once.is_some() || self.plan.job.is_some();
 
         // Wrapping the function in a closure makes the compiler report a mismatched signature only
         // once.
@@ -45,7 +46,7 @@ impl Expansion<'_> {
         // not a connection, the compiler then merges the errors into one that points at the type.
         let on_type = |tokens: TokenStream| respan(&tokens, connection.span());
 
-        let begin = if self.plan.once.is_some() {
+        let begin = if has_key {
             quote!(#rt::begin_once::<#connection, _>(&mut #call, #spec, #source, #once).await)
         } else {
             quote!(#rt::begin::<#connection, _>(&mut #call, #spec, #source).await)
@@ -64,6 +65,9 @@ impl Expansion<'_> {
             let (copies, body) = self.copy_arguments(body);
             let body = self.body(brace, &binds, &body);
             (quote!(#attempts.open::<#connection>(&#call, &mut #tx).await), quote!({ #copies #body }))
+        } else if self.plan.job.is_some() {
+            let job = local("job");
+            (quote!(#job.open::<#connection>(&#call, &mut #tx).await), self.body(brace, &binds, body))
         } else {
             (quote!(#rt::open::<#connection>(&mut #tx).await), self.body(brace, &binds, body))
         };
@@ -81,7 +85,7 @@ impl Expansion<'_> {
         };
         let run = self.keeping_for_enclosing(run);
 
-        let run = if self.plan.once.is_some() {
+        let run = if has_key {
             let kept = local("answers");
             quote! {
                 match #rt::stored_result(&mut #tx, &#kept) {
@@ -96,7 +100,7 @@ impl Expansion<'_> {
             run
         };
 
-        let abandon = if self.plan.once.is_some() {
+        let abandon = if has_key {
             let answers = local("answers");
             quote!(#rt::abandon_once(#call, #error, &#answers).await)
         } else {

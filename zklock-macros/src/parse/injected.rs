@@ -1,4 +1,4 @@
-//! Removes the `#[tx]` and `#[guard]` parameters from the signature that callers see.
+//! Removes the `#[tx]`, `#[guard]` and `#[due]` parameters from the signature that callers see.
 
 use std::collections::HashSet;
 
@@ -18,25 +18,29 @@ use crate::{
     syntax::{is_mutable, is_named},
 };
 
-/// The parameters marked `#[tx]` or `#[guard]`. The generated code supplies their values, so
+/// The attributes that mark such a parameter.
+const MARKERS: [&str; 3] = ["tx", "guard", "due"];
+
+/// The parameters marked `#[tx]`, `#[guard]` or `#[due]`. The generated code supplies their values, so
 /// callers do not pass them. For `#[tx(join)]`, they pass the source of the transaction instead.
 #[derive(Default)]
 pub(crate) struct Injected {
     pub(crate) tx: Option<Param>,
     pub(crate) guard: Option<Param>,
-    /// Duplicate `#[tx]` or `#[guard]` parameters. They are reported as errors, but are still bound
+    pub(crate) due: Option<Param>,
+    /// The parameters that repeat a marker. They are reported as errors, but are still bound
     /// so that the body compiles.
     duplicates: Vec<Param>,
 }
 
 pub(crate) struct Param {
-    /// The attributes of the parameter, except for `#[tx]` and `#[guard]`.
+    /// The attributes of the parameter, except for its marker.
     pub(crate) attrs: Vec<Attribute>,
     pub(crate) pat: Pat,
     /// The type of the parameter with its named lifetimes elided, because no caller chooses those
     /// lifetimes.
     pub(crate) ty: Type,
-    /// The `#[tx]` or `#[guard]` attribute, which errors about the parameter point at.
+    /// The `#[tx]`, `#[guard]` or `#[due]` attribute, which errors about the parameter point at.
     pub(crate) marker: Attribute,
     pub(crate) join: Option<Join>,
 }
@@ -60,8 +64,10 @@ impl Injected {
                 receiver @ FnArg::Receiver(_) => {
                     errors.at(
                         &marker,
-                        "`self` cannot be marked `#[tx]` or `#[guard]`; move the attribute to \
-                         a separate parameter",
+                        format!(
+                            "`self` cannot be marked `#[{}]`; move the attribute to a separate parameter",
+                            name_of(&marker)
+                        ),
                     );
                     sig.inputs.push(receiver);
                 }
@@ -78,7 +84,7 @@ impl Injected {
 
     /// Returns all injected parameters, including duplicates.
     pub(crate) fn params(&self) -> impl Iterator<Item = &Param> {
-        self.tx.iter().chain(&self.guard).chain(&self.duplicates)
+        self.tx.iter().chain(&self.guard).chain(&self.due).chain(&self.duplicates)
     }
 
     /// Adds `param`, which follows `position` parameters that callers pass.
@@ -95,30 +101,33 @@ impl Injected {
             ty = group.elem;
         }
 
-        let is_tx = marker.path().is_ident("tx");
+        let name = name_of(&marker);
+        let is_tx = name == "tx";
         let mut join = if is_tx { Join::parse(&marker, &pat, &ty, position, errors) } else { None };
         Elide(lifetimes).visit_type_mut(&mut ty);
 
         if let Some(cfg) = attrs.iter().find(|attr| attr.path().is_ident("cfg")) {
             errors.at(
                 cfg,
-                "`#[cfg]` is not supported on a `#[tx]` or `#[guard]` parameter; put it on \
-                 the function instead",
+                format!(
+                    "`#[cfg]` is not supported on a `#[{name}]` parameter; put it on the function instead"
+                ),
             );
         }
 
-        let slot = if is_tx { &mut self.tx } else { &mut self.guard };
+        let (slot, value, checked) = match name {
+            "tx" => (&mut self.tx, "transaction", check_tx_type(&mut ty)),
+            "guard" => (&mut self.guard, "guard", check_guard_type(&ty)),
+            _ => (&mut self.due, "due time", Ok(())),
+        };
         if slot.is_some() {
-            let kind = if is_tx {
-                "`#[tx]`, but a call has only one transaction; remove the extra \
-                     parameter"
-            } else {
-                "`#[guard]`, but a call has only one guard; remove the extra parameter"
-            };
-            errors.at(&marker, format!("more than one parameter is marked {kind}"));
+            let message = format!(
+                "more than one parameter is marked `#[{name}]`, but a call has only one {value}; remove the extra \
+                 parameter"
+            );
+            errors.at(&marker, message);
         }
 
-        let checked = if is_tx { check_tx_type(&mut ty) } else { check_guard_type(&ty) };
         if let Err(error) = checked {
             errors.push(error);
             join = join.map(|join| Join { is_valid: false, ..join });
@@ -177,25 +186,32 @@ fn check_guard_type(ty: &Type) -> syn::Result<()> {
     }
 }
 
-/// Removes the `#[tx]` or `#[guard]` attribute from a parameter and returns the attribute.
+/// Returns the name of a marker, or an empty text for any other attribute.
+fn name_of(attr: &Attribute) -> &'static str {
+    MARKERS.into_iter().find(|name| attr.path().is_ident(name)).unwrap_or_default()
+}
+
+/// Removes the marker from a parameter and returns it.
 fn take_marker(input: &mut FnArg, errors: &mut Errors) -> Option<Attribute> {
     let attrs = match input {
         FnArg::Receiver(receiver) => &mut receiver.attrs,
         FnArg::Typed(param) => &mut param.attrs,
     };
-    let markers: Vec<Attribute> =
-        attrs.extract_if(.., |attr| attr.path().is_ident("tx") || attr.path().is_ident("guard")).collect();
+    let markers: Vec<Attribute> = attrs.extract_if(.., |attr| !name_of(attr).is_empty()).collect();
 
     for marker in &markers {
-        if marker.path().is_ident("guard") && marker.meta.require_path_only().is_err() {
-            errors.at(marker, "`#[guard]` takes no arguments; put the options in `#[zk_lock(..)]`");
+        let name = name_of(marker);
+        if name != "tx" && marker.meta.require_path_only().is_err() {
+            errors.at(marker, format!("`#[{name}]` takes no arguments; put the options in `#[zk_lock(..)]`"));
         }
     }
-    if let [_, second, ..] = &*markers {
+    if let [first, second, ..] = &*markers {
         errors.at(
             second,
-            "this parameter is already marked `#[tx]` or `#[guard]`; keep only one of the \
-             attributes",
+            format!(
+                "this parameter is already marked `#[{}]`; keep only one of the attributes",
+                name_of(first)
+            ),
         );
     }
 

@@ -50,7 +50,7 @@ pub(super) fn without_lock(args: &Args, injected: &Injected, errors: &mut Errors
 
 /// Reports the options that a job needs or cannot have. Returns `false` after a conflict, because the
 /// other checks would advise adding options that a job cannot have either.
-pub(super) fn job(args: &Args, errors: &mut Errors) -> bool {
+pub(super) fn job(args: &Args, injected: &Injected, errors: &mut Errors) -> bool {
     if let Some((span, _)) = args.job.zone
         && !args.job.is_cron
     {
@@ -67,6 +67,12 @@ pub(super) fn job(args: &Args, errors: &mut Errors) -> bool {
                  repeat a `transactional` call after a conflict",
             );
         }
+        if let Some(due) = &injected.due {
+            errors.at(
+                &due.marker,
+                "only a job has a due time; add `once_per` or `cron`, or remove this parameter",
+            );
+        }
         return true;
     };
 
@@ -80,12 +86,22 @@ pub(super) fn job(args: &Args, errors: &mut Errors) -> bool {
         );
     }
 
-    let conflict = if args.once_span().is_some() {
-        &format!("`once`; keep `once` if the job's writes must commit exactly once, and `{option}` otherwise")
-    } else if args.transactional.is_some() || keeps_until_commit(args) {
-        "`transactional` or `until_commit`, because the job's record is not part of a transaction; call a \
-         `transactional` function from the body, and give that `once(name = \"report\", key = \"{due}\")` if the \
-         writes must commit exactly once"
+    let conflict = if args.once_span().is_some() && args.transactional.is_none() {
+        "`once`; to commit the job's writes once in each period, replace `once` with `transactional`"
+    } else if args.once_span().is_some() && !has_only_name(args) {
+        "this `once`, because the period is the job's key; remove `once`, or write only `once(name = \"bill\")` to \
+         continue the dates that are stored under that name"
+    } else if keeps_until_commit(args) {
+        "`until_commit`, because a job must know whether its transaction has committed; write `transactional`, and \
+         add a `#[tx]` parameter"
+    } else if injected.tx.as_ref().is_some_and(|tx| tx.join.is_some()) {
+        "`#[tx(join)]`, because a job must know whether its transaction has committed; write `#[tx]`, and select a \
+         pool with `transactional(pool = ..)`"
+    } else if args.transactional.as_ref().is_some_and(|transactional| transactional.commit_if.is_some()) {
+        "`commit_if`, because a job's period is done once it has committed; remove `commit_if`, and return `Ok` to \
+         commit"
+    } else if args.retry.span().is_some() && args.transactional.is_some() {
+        "`retry`, because `schedule` already repeats a transactional job; remove `retry`"
     } else if args.at_least.is_some() {
         "`at_least`, because the job's record already prevents a second run; remove `at_least`, and also \
          `wait = \"0s\"` so that callers wait for the job's result"
@@ -105,6 +121,17 @@ pub(super) fn job(args: &Args, errors: &mut Errors) -> bool {
 
     errors.on(span, format!("`{option}` cannot be combined with {conflict}"));
     false
+}
+
+/// Returns whether `once(..)` has a `name` and no other option.
+fn has_only_name(args: &Args) -> bool {
+    args.once.as_ref().is_some_and(|(_, once)| {
+        once.name_seen
+            && once.key.is_none()
+            && once.same.is_none()
+            && once.skip.is_empty()
+            && matches!((&once.keep, &once.scope), (Limit::Default, Scope::Name))
+    })
 }
 
 /// Reports a missing `timeout`, and the options that only an async function can have. Returns

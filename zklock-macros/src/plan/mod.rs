@@ -57,6 +57,7 @@ pub(crate) struct Plan<'a> {
     pub(crate) locks: Option<Expr>,
     pub(crate) on_error: Option<ExprPath>,
     pub(crate) guard: Option<&'a Param>,
+    pub(crate) due: Option<&'a Param>,
     pub(crate) transaction: Option<Transaction<'a>>,
     pub(crate) retry: Option<Retry>,
     pub(crate) until_commit: Option<UntilCommit>,
@@ -70,6 +71,8 @@ pub(crate) struct Plan<'a> {
 pub(crate) struct Job {
     pub(crate) period: Period,
     pub(crate) attempts: Option<Expr>,
+    /// The name under which a transactional job stores its periods, if that is not its path.
+    pub(crate) once_name: Option<String>,
 }
 
 pub(crate) struct Retry {
@@ -87,7 +90,7 @@ impl<'a> Plan<'a> {
         injected: &'a Injected,
         errors: &mut Errors,
     ) -> Option<Self> {
-        if !conflicts::job(&args, errors) || !conflicts::blocking(&args, errors) {
+        if !conflicts::job(&args, injected, errors) || !conflicts::blocking(&args, errors) {
             return None;
         }
 
@@ -111,6 +114,7 @@ impl<'a> Plan<'a> {
         };
 
         parameters::check_job(&args, path.as_ref(), function, injected, errors);
+        let once_name = once::take_name_of_job(&mut args, path.as_ref(), errors);
         conflicts::once(&args, errors);
         let once = once::plan(&args, path.as_ref(), function, injected, errors);
 
@@ -139,11 +143,12 @@ impl<'a> Plan<'a> {
             timeout: args.timeout,
             wait: args.wait,
             at_least: args.at_least.map(|(_, period)| period),
-            job: args.job.period.map(|period| Job { period, attempts }),
+            job: args.job.period.map(|period| Job { period, attempts, once_name }),
             blocking: args.blocking,
             locks: args.locks,
             on_error: args.on_error,
             guard: injected.guard.as_ref(),
+            due: injected.due.as_ref(),
             transaction,
             retry: args.retry.limit.map(|limit| Retry { limit, predicate }),
             until_commit,
@@ -154,5 +159,10 @@ impl<'a> Plan<'a> {
         };
 
         errors.is_empty().then_some(plan)
+    }
+
+    /// Returns the `name` of the option `once`.
+    pub(crate) fn once_name(&self) -> Option<&str> {
+        self.once.as_ref().map(|once| &*once.name).or_else(|| self.job.as_ref()?.once_name.as_deref())
     }
 }

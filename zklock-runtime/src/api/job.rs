@@ -8,7 +8,7 @@ use crate::{
     call::{
         blocking::{self, BlockingCall},
         chain::note_failure,
-        job::{self, JobCall, JobRun, Timing},
+        job::{self, JobCall, JobKind, JobRun, Timing},
     },
     error::Error,
     handle::guard::Guard,
@@ -208,6 +208,13 @@ impl OncePerJob {
         let function = body.trim_end_matches("::{{closure}}");
         let is_unnamed_closure = function != body && !self.lock.has_name();
         let location = is_unnamed_closure.then_some(self.created_at);
-        job::start(self.lock.job_request(function), location, self.timing, self.attempts, call)
+        job::start(
+            self.lock.job_request(function),
+            location,
+            self.timing,
+            self.attempts,
+            JobKind::Plain,
+            call,
+        )
     }
 }

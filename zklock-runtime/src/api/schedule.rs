@@ -35,10 +35,16 @@ impl Locks {
     /// ```
     ///
     /// - No period runs that has started before any instance first scheduled the job. The store keeps that moment, and
-    ///   a changed period, pattern or zone renews it.
+    ///   a changed period, pattern or zone renews it. A daily transactional job that has run on its previous date is
+    ///   not skipped, because its key prevents a second commit.
+    /// - The job keeps the period, pattern and zone that it has now, also in direct calls through this `Locks`. If their
+    ///   expressions change later, zklock logs a warning.
+    /// - The log has the next five times at INFO. A late start and a skipped period are warnings.
     /// - After downtime or an outage, the job runs once, for the current period.
     /// - Errors and panics are logged. With `attempts`, the starts of all instances are five minutes apart, or evenly
     ///   spaced if the period would end first.
+    /// - A `transactional` job without `attempts` is repeated until it commits or its period ends. The time between its
+    ///   starts doubles from one second to five minutes, or to a tenth of a shorter period.
     /// - While the job is not due, the task reads its record every two minutes. It therefore runs a job that an operator
     ///   has reset.
     ///
@@ -52,7 +58,8 @@ impl Locks {
     /// # Errors
     ///
     /// Returns [`Error::Config`] if `job` is no async job of this `Locks`, or if it is called outside a Tokio runtime.
-    /// Also returns the error of an invalid path, pattern, zone or other option. Each error is logged too.
+    /// Also returns the error of an invalid option, of a missing pool, and of a second pattern for one path.
+    /// Each error is logged too.
     pub fn schedule<J, F, T, E>(&self, mut job: J) -> Result<(), Error>
     where
         J: FnMut() -> F + Send + 'static,

@@ -3,6 +3,8 @@
 //! The wait ends after about three quarters of the outer lock's remaining time, so that the outer call can still handle
 //! `Busy` or roll back. This also ends a deadlock that leaves no notes, such as a cycle through a read lock. A random
 //! part keeps the calls of such a cycle from giving up together.
+//!
+//! The default `wait` suits requests, whose clients give up soon. The calls of a job get a longer one.
 
 use std::time::Duration;
 
@@ -22,6 +24,15 @@ impl Wait {
     pub(crate) fn end(self, asked: Tick) -> Tick {
         self.limit.map_or(Tick::NEVER, |limit| asked + limit)
     }
+}
+
+/// Returns the `wait` of a call inside `frame` that has none of its own. `default` is that of the `Locks`.
+///
+/// A call in a job may wait for a tenth of the job's `timeout`, so that one stuck path leaves time for the others. A call
+/// in a transaction gets no such time, because its caller keeps rows and locks meanwhile.
+pub(crate) fn default_wait(default: Option<Duration>, frame: Option<&Frame>) -> Option<Duration> {
+    let of_job = frame.filter(|frame| !frame.is_in_transaction()).and_then(Frame::timeout_of_job);
+    default.map(|default| default.max(of_job.unwrap_or_default() / 10))
 }
 
 /// Returns the time at which a call stops waiting. `asked` is the time of the request, and `frame` describes the

@@ -6,7 +6,7 @@ use super::Request;
 use crate::{
     api::job::OncePerJob,
     boxed::BoxFuture,
-    call::job::{self, JobCall, JobRun, Timing},
+    call::job::{self, JobCall, JobKind, JobRun, Timing},
     error::Error,
 };
 
@@ -42,8 +42,9 @@ pub fn enter_job(
     request: Request,
     period: Duration,
     attempts: u32,
+    kind: JobKind,
 ) -> BoxFuture<'static, Result<Option<JobRun>, Error>> {
-    job::start(request.0, Some(Location::caller()), Timing::OncePer(period), attempts, None)
+    job::start(request.0, Some(Location::caller()), Timing::OncePer(period), attempts, kind, None)
 }
 
 #[cfg(feature = "cron")]
@@ -55,9 +56,10 @@ impl Request {
         pattern: &str,
         zone: &str,
         attempts: u32,
+        kind: JobKind,
     ) -> BoxFuture<'static, Result<Option<JobRun>, Error>> {
         let timing = Timing::Cron { pattern: pattern.to_owned(), zone: zone.to_owned() };
-        job::start(self.0, Some(Location::caller()), timing, attempts, None)
+        job::start(self.0, Some(Location::caller()), timing, attempts, kind, None)
     }
 }
 

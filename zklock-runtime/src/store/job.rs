@@ -177,7 +177,8 @@ pub struct JobRecord {
     /// The field is serialized as `started_ms`, in milliseconds since the Unix epoch.
     #[serde(rename = "started_ms", serialize_with = "serialize_start")]
     pub started: SystemTime,
-    /// The number of the attempt, counted from 1.
+    /// The number of the attempt, counted from 1. A transactional job has 99 if the run may have committed a part of
+    /// its work, and starts again at 1 after a shutdown.
     pub attempt: u32,
     /// How the run has ended, as far as the store knows.
     pub outcome: JobOutcome,

@@ -34,6 +34,8 @@ pub struct Once {
     /// paths, this is one string that identifies all of them.
     pub(crate) path: String,
     paths: Paths,
+    /// Whether the record of a call with other paths counts as this call's.
+    pub(crate) accepts_any_path: bool,
     /// The first path that the call locks. Most calls lock only one.
     pub(crate) first_path: LockPath,
     /// How long the record is kept after its result has been stored. `None` means forever.
@@ -158,7 +160,7 @@ impl Once {
     ///
     /// A call without a key is identified by its scope alone, and a hashed list cannot be compared.
     pub(crate) fn accepts_path(&self, path: &str) -> bool {
-        if self.key.is_empty() || path.starts_with(HASHED) {
+        if self.accepts_any_path || self.key.is_empty() || path.starts_with(HASHED) {
             return true;
         }
 
@@ -198,6 +200,7 @@ impl Once {
             keep: keep.filter(|&keep| keep <= LONGEST_KEEP),
             path: if is_list { stored(&paths.name()) } else { paths.first().as_str().to_owned() },
             paths: paths.clone(),
+            accepts_any_path: false,
             first_path: paths.first().clone(),
         }
     }

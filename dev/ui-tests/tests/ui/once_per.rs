@@ -80,11 +80,6 @@ async fn unfair() -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/a", once_per = "5m", timeout = "4m", transactional)]
-async fn transactional(#[tx] _tx: &mut PgConnection) -> Result<(), Error> {
-    Ok(())
-}
-
 #[zk_lock(path = ["/a", "/b"], once_per = "5m", timeout = "4m")]
 async fn list() -> Result<(), Error> {
     Ok(())

@@ -2,7 +2,8 @@
 //!
 //! `instance` is the child process, `fleet` controls three of them, and `history` checks their runs
 //! and results against the two rules that hold under every fault. The tests are in `process_faults`,
-//! `outages` and `failovers`. `scheduled` has processes that call their job through `Locks::schedule`.
+//! `outages` and `failovers`. `scheduled` has processes that call their job through `Locks::schedule`, and
+//! `transactional` does the same for a job with a transaction.
 
 /// Defines a test with the given attributes for each case, on every store that has a server.
 macro_rules! on_every_server {
@@ -30,5 +31,6 @@ mod instance;
 mod outages;
 mod process_faults;
 pub(crate) mod scheduled;
+pub(crate) mod transactional;
 
 pub(crate) use self::instance::child;

@@ -12,7 +12,8 @@ use crate::failure::Failure;
 ///
 /// The list has every job that has started or that a service has scheduled. The outcome is running,
 /// succeeded, failed, interrupted, reset, damaged, or scheduled before the first run. A failed job
-/// does not change the exit code.
+/// does not change the exit code. Attempt 99 of a transactional job means that the run may have
+/// committed a part of its work, and is not repeated.
 /// The list does not show when a job last succeeded, so it cannot replace an alert.
 ///
 /// On ZooKeeper, the list omits the nodes that the login may not read. With --json, the field
@@ -24,8 +25,9 @@ pub(crate) struct Args {
     prefix: String,
     /// Forget the last run of the job with exactly this path, unless the job is running
     ///
-    /// The next call then runs the job, even if it has already succeeded in this period. A service
-    /// that schedules the job makes that call within two minutes. A reset takes the job's lock, so it
+    /// The next call then runs the job, even if it has already succeeded in this period. Only a
+    /// transactional job never repeats a period that it has committed. A service that schedules the
+    /// job makes that call within two minutes. A reset takes the job's lock, so it
     /// needs a service's privileges.
     #[arg(long, value_name = "PATH", conflicts_with = "prefix")]
     reset: Option<String>,

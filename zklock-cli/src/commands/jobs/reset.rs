@@ -26,7 +26,8 @@ pub(super) async fn execute(typed: &str, is_confirmed: bool, context: &Context) 
     if !is_confirmed {
         let table = list::text(slice::from_ref(job));
         output::confirm(&format!(
-            "{table}\nThe next call will repeat any work that this run has done. Reset {shown}?"
+            "{table}\nThe next call will repeat any work that this run has done, unless the job is transactional \
+             and has committed this period. Reset {shown}?"
         ))?;
     }
 
@@ -36,9 +37,11 @@ pub(super) async fn execute(typed: &str, is_confirmed: bool, context: &Context) 
     locks.close().await;
     result?;
 
-    context
-        .output
-        .result(&format!("reset {shown}; its next call runs the job"), &json!({ "reset": job.json() }))
+    // The record does not say whether the job is transactional.
+    let text = format!(
+        "reset {shown}; its next call runs the job, unless the job is transactional and has committed this period"
+    );
+    context.output.result(&text, &json!({ "reset": job.json() }))
 }
 
 /// Resets the record under the job's lock, so that no run is under way.

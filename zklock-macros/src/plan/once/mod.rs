@@ -75,6 +75,20 @@ pub(super) fn plan(
     Some(once)
 }
 
+/// Removes the `once` of a job from `args`, and returns its name. The runtime builds the key of such a function.
+pub(super) fn take_name_of_job(args: &mut Args, path: Option<&Path>, errors: &mut Errors) -> Option<String> {
+    let (span, once) = args.once.take_if(|_| args.job.span.is_some())?;
+    if path.is_some_and(|path| !path.is_constant()) {
+        errors.on(
+            span,
+            "under one name, each period would commit only once for all paths of this job together; remove `once`, \
+             so that each path has its own keys. If keys are already stored under that name, keep them in a \
+             function that a job without a transaction calls",
+        );
+    }
+    once.name.as_ref().map(LitStr::value)
+}
+
 /// Explains what to do about the parameter `name`. For a function that may have stored keys, the advice must keep
 /// those keys valid.
 fn uncompared_message(name: &Ident, once: &Once, path: &Path) -> String {

@@ -1,8 +1,9 @@
 //! Refuses the requests that cannot be a job.
 
 use super::{
-    period::{Periods, Timing},
-    rules::Rules,
+    Timing,
+    period::Periods,
+    rules::{JobKind, Rules},
 };
 use crate::{
     call::{
@@ -15,7 +16,12 @@ use crate::{
 };
 
 /// Returns the rules of a valid job.
-pub(super) fn check(request: &LockRequest, timing: &Timing, attempts: u32) -> Result<Rules, Error> {
+pub(super) fn check(
+    request: &LockRequest,
+    timing: &Timing,
+    attempts: u32,
+    job_kind: JobKind,
+) -> Result<Rules, Error> {
     let path = request.paths.first();
     let kind = request.options.kind;
     let frame = chain::current();
@@ -37,10 +43,10 @@ pub(super) fn check(request: &LockRequest, timing: &Timing, attempts: u32) -> Re
         "was called under a lock on its own path, but a job does not re-enter a lock; move the call out of \
          that lock, or give the job another path"
     } else if frame.is_some_and(|frame| frame.is_in_transaction()) {
-        "was called inside a transaction, whose rollback would not undo the record of its success; begin \
-         the transaction in the job's body, or use `once` for writes that must commit exactly once"
+        "was called inside a transaction, whose rollback would not undo the record of its success; move \
+         the call out of that transaction, or use `once` for writes that must commit exactly once"
     } else {
-        return Ok(Rules { periods, attempts });
+        return Ok(Rules { periods, attempts, kind: job_kind });
     };
 
     Err(refusal(problem))

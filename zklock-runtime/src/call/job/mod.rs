@@ -3,10 +3,12 @@
 //! 1. `check` refuses an invalid request, and `path::jobs` a second job on one path.
 //! 2. `start` reads the job's record without the lock, which is enough for most calls that have
 //!    nothing to do. Otherwise it takes the mutex, reads again, and stores the start of a run.
-//! 3. `run` stores the outcome after the body has returned, and releases the mutex.
+//! 3. `run` stores the outcome in that `record` after the body has returned, and releases the mutex.
+//!    `transactional` puts a transaction with the period's key around the body.
 //!
-//! `period` and `cron` divide time into periods. `schedule` is the task that calls a job when it is due. It talks to that
-//! call through a `ticket`, and skips the periods before the job's `first_scheduling`.
+//! `period` and `cron` divide time into periods, and `due` and `calendar` give each period a date. `schedule` is the
+//! task that calls a job when it is due. It talks to that call through a `ticket`, and skips the periods before the
+//! job's `first_scheduling`. `report` logs the next times, and the late and missing runs.
 //!
 //! `progress` lets the command continue a call after it has disconnected for a while.
 //!
@@ -14,12 +16,17 @@
 //! holder that has lost its lock cannot overwrite a later run. A body that does not return stores
 //! nothing, and the next holder concludes from the missing outcome that the run was interrupted.
 
+#[cfg(feature = "cron")]
+mod calendar;
 mod check;
 #[cfg(feature = "cron")]
 mod cron;
+mod due;
 mod first_scheduling;
 mod period;
 mod progress;
+mod record;
+mod report;
 mod rules;
 mod run;
 mod schedule;
@@ -27,10 +34,12 @@ mod schedule;
 mod simulation;
 mod start;
 mod ticket;
+#[cfg(feature = "sqlx")]
+pub(crate) mod transactional;
 
+pub use self::{due::Due, progress::JobCall, rules::JobKind, run::JobRun};
 pub(crate) use self::{
-    period::Timing,
     schedule::{Function, Schedule},
     start::start,
 };
-pub use self::{progress::JobCall, run::JobRun};
+pub(crate) use crate::path::jobs::Timing;

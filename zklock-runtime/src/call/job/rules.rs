@@ -1,7 +1,7 @@
 //! Decides whether a call runs a job. This module does no I/O. All times are milliseconds since 1970
 //! by the store's clock, unless stated otherwise. A caller's clock can only delay a start briefly.
 
-use super::period::Periods;
+use super::{due::Date, period::Periods};
 use crate::store::job::{JobOutcome, Record};
 
 /// The longest time by which a call may come before its period.
@@ -15,6 +15,19 @@ const ATTEMPT_GAP: i64 = 300_000;
 pub(super) struct Rules {
     pub(super) periods: Periods,
     pub(super) attempts: u32,
+    pub(super) kind: JobKind,
+}
+
+/// Says whether a job commits its period, and is therefore safe to repeat.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobKind {
+    /// The job has no transaction.
+    Plain,
+    /// The job is `transactional`, and has the option `attempts`.
+    Limited,
+    /// The job is `transactional`, and is repeated until it commits. Its `attempts` are 99, a number that only a run
+    /// with a possible partial commit gets.
+    Repeated,
 }
 
 /// What a call has read from the store.
@@ -66,7 +79,11 @@ impl Rules {
             Some(last) if last.attempt >= self.attempts => Decision::Exhausted(last),
             // A start never moves back with the clock, or its period would get new attempts.
             Some(last) => {
-                Decision::Start { started: reading.now.max(last.started), attempt: last.attempt + 1 }
+                let highest = self.attempts - u32::from(self.kind == JobKind::Repeated);
+                Decision::Start {
+                    started: reading.now.max(last.started),
+                    attempt: highest.min(last.attempt + 1),
+                }
             }
             None => Decision::Start { started: reading.now.max(due), attempt: 1 },
         }
@@ -75,21 +92,49 @@ impl Rules {
     /// Returns when a schedule should call the job. It skips the periods that have started before `since`.
     pub(super) fn next_scheduled_call(&self, since: Option<i64>, reading: Reading) -> i64 {
         let period = self.periods.at(reading.now);
-        let is_skipped =
-            since.is_some_and(|since| period.start < since && !self.is_in_future(since, reading));
         match (self.decide(period.start, reading), reading.last) {
             (Decision::Start { attempt: 2.., .. }, Some(last)) => self.next_attempt(last).min(period.end),
-            (Decision::Start { .. }, _) if !is_skipped => reading.now,
+            (Decision::Start { .. }, _) if !self.is_skipped(since, reading) => reading.now,
             _ => period.end,
         }
+    }
+
+    /// Returns whether the current period has had no run, and gets none because it has started before `since`.
+    pub(super) fn is_skipped(&self, since: Option<i64>, reading: Reading) -> bool {
+        let start = self.periods.at(reading.now).start;
+        since.is_some_and(|since| start < since && !self.is_in_future(since, reading))
+            && matches!(self.decide(start, reading), Decision::Start { attempt: 1, .. })
+            && !reading.last.is_some_and(|last| self.is_next_date(start, last))
+    }
+
+    /// Returns whether a transactional job has last run on the date before that of the period at `start`. A deployment at
+    /// 03:30 that moves such a job from 04:00 to 03:00 would otherwise lose the day. Any other last run may belong to a
+    /// pattern for other dates, whose keys do not cover this period.
+    fn is_next_date(&self, start: i64, last: Record) -> bool {
+        self.kind != JobKind::Plain
+            && self.periods.is_dated()
+            && Date::of(self.periods.local_time(last.started)) == self.periods.due_at(start - 1).date
     }
 
     /// Returns when a schedule may start the attempt after `last`. All processes compute the same time from the record,
     /// and the remaining attempts fit into the period.
     pub(super) fn next_attempt(&self, last: Record) -> i64 {
+        if self.kind == JobKind::Repeated {
+            return last.started + self.growing_gap(last);
+        }
+
         let time_left = self.periods.at(last.started).end - last.started;
         let attempts_left = self.attempts.saturating_sub(last.attempt);
         last.started + (time_left / i64::from(attempts_left + 1)).min(ATTEMPT_GAP)
+    }
+
+    /// Returns the time between the start of `last` and its repeat, which doubles from one second.
+    fn growing_gap(&self, last: Record) -> i64 {
+        if last.attempt == 1 && last.outcome == JobOutcome::Started {
+            return 0;
+        }
+        let longest = (self.periods.length_at(last.started) / 10).min(ATTEMPT_GAP);
+        (500 << last.attempt.min(16)).min(longest)
     }
 
     /// Returns whether a run of a period before `due` still has no outcome after more than a whole period.
@@ -120,7 +165,7 @@ mod tests {
     #[test]
     fn a_start_waits_only_briefly_for_a_slow_host_clock() {
         let due = 86_400_000;
-        let rules = Rules { periods: Periods::Fixed(due), attempts: 1 };
+        let rules = Rules { periods: Periods::Fixed(due), attempts: 1, kind: JobKind::Plain };
         // The times of the store and the host count from the start of the period.
         for (store, host, sleep) in [
             (5, 5, 0),
@@ -135,9 +180,49 @@ mod tests {
         }
     }
 
+    const DAY: i64 = 86_400_000;
+    const REPEATED: Rules = Rules { periods: Periods::Fixed(DAY), attempts: 99, kind: JobKind::Repeated };
+
+    fn record(started: i64, attempt: u32, outcome: JobOutcome) -> Record {
+        Record { started, attempt, nonce: 0, outcome }
+    }
+
+    #[test]
+    fn a_transactional_job_is_repeated_with_growing_pauses_until_its_period_ends() {
+        let mut last = record(0, 1, JobOutcome::Failed);
+        let mut starts = Vec::new();
+        while last.started < DAY {
+            starts.push(last.started / 1000);
+            let now =
+                REPEATED.next_scheduled_call(None, Reading { last: Some(last), now: last.started, delay: 0 });
+            let Decision::Start { started, attempt } =
+                REPEATED.decide(0, Reading { last: Some(last), now, delay: 0 })
+            else {
+                panic!("no attempt follows {last:?}")
+            };
+            last = record(started, attempt, JobOutcome::Failed);
+        }
+
+        assert_eq!(starts[..12], [0, 1, 3, 7, 15, 31, 63, 127, 255, 511, 811, 1111]);
+        assert_eq!((starts.len(), last.attempt), (296, 98));
+    }
+
+    #[test]
+    fn changed_times_skip_a_date_unless_a_transactional_job_has_run_on_the_date_before() {
+        let is_skipped = |rules: &Rules, day| {
+            let last = Some(record(day * DAY + 5, 1, JobOutcome::Succeeded));
+            rules.is_skipped(Some(9 * DAY + 5), Reading { last, now: 9 * DAY + 9, delay: 0 })
+        };
+
+        assert!(!is_skipped(&REPEATED, 8));
+        assert!(is_skipped(&REPEATED, 7));
+        assert!(is_skipped(&Rules { kind: JobKind::Plain, ..REPEATED }, 8));
+        assert!(is_skipped(&Rules { periods: Periods::Fixed(DAY / 2), ..REPEATED }, 8));
+    }
+
     #[test]
     fn a_first_scheduling_from_a_wrong_clock_stops_no_job() {
-        let rules = Rules { periods: Periods::Fixed(1000), attempts: 1 };
+        let rules = Rules { periods: Periods::Fixed(1000), attempts: 1, kind: JobKind::Plain };
         let reading = Reading { last: None, now: 5500, delay: 0 };
         assert_eq!(rules.next_scheduled_call(Some(5400), reading), 6000);
         assert_eq!(rules.next_scheduled_call(Some(9000), reading), 5500);

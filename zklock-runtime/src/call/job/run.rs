@@ -1,7 +1,8 @@
 //! A run of a job, from its stored start to its stored outcome.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
+use super::{due::Due, record::RunRecord};
 use crate::{
     boxed::BoxFuture,
     call::{
@@ -11,44 +12,35 @@ use crate::{
     error::Error,
     handle::guard::Guard,
     observe::{self, CallInfo, Event, log},
-    store::job::{Change, JobOutcome, JobRequest, Record},
+    store::job::{JobOutcome, Record},
 };
-
-/// The pause before a run asks the store again to write its outcome.
-const PAUSE: Duration = Duration::from_millis(500);
-
-/// How long a run tries to store its outcome even if its lock has ended, or the store rejects the write.
-const OUTCOME_TIME: Duration = Duration::from_secs(10);
 
 /// A run whose start has been stored. Dropping it releases the lock, and leaves the run interrupted.
 #[derive(Debug)]
 pub struct JobRun {
     call: Call,
-    info: CallInfo,
-    record: Record,
-    period: Duration,
-    /// The target of [`JobRequest::call`].
-    in_progress: Arc<()>,
+    record: Arc<RunRecord>,
     /// Makes `shutdown` wait for the outcome even if the lock has ended.
     _shutdown_delay: Arc<()>,
 }
 
 impl JobRun {
-    pub(super) fn new(
-        guard: Guard,
-        info: CallInfo,
-        record: Record,
-        period: Duration,
-        in_progress: Arc<()>,
-    ) -> Self {
+    pub(super) fn new(guard: Guard, record: RunRecord) -> Self {
         Self {
             _shutdown_delay: guard.locks().delay_shutdown(),
             call: Call::new(guard, false),
-            info,
-            record,
-            period,
-            in_progress,
+            record: record.into(),
         }
+    }
+
+    #[cfg(feature = "sqlx")]
+    pub(super) fn record(&self) -> &Arc<RunRecord> {
+        &self.record
+    }
+
+    /// Returns the value of a `#[due]` parameter.
+    pub fn due(&self) -> Due {
+        self.record.rules.periods.due_at(self.record.start.started)
     }
 
     /// Returns the locked call under which the body runs.
@@ -72,8 +64,8 @@ impl JobRun {
             Ok(result) => {
                 let has_succeeded = is_success(&result);
                 let verdict = if has_succeeded { self.guard().check() } else { Ok(()) };
-                self.finish_as(has_succeeded, verdict.as_ref().map_or_else(Error::kind, |()| "released"))
-                    .await;
+                let ended = self.ended(has_succeeded);
+                self.finish_as(ended, verdict.as_ref().map_or_else(Error::kind, |()| "released")).await;
                 verdict.map(|()| result)
             }
             Err(interrupted) => {
@@ -86,24 +78,32 @@ impl JobRun {
     /// Stores the outcome, and then releases the lock. A failure is only logged, because the body's
     /// work is done either way.
     pub fn finish(self, has_succeeded: bool) -> BoxFuture<'static, ()> {
-        self.finish_as(has_succeeded, "released")
+        let ended = self.ended(has_succeeded);
+        self.finish_as(ended, "released")
     }
 
-    /// Does the same, and reports `call_outcome` to the span and the observer.
-    fn finish_as(self, has_succeeded: bool, call_outcome: &'static str) -> BoxFuture<'static, ()> {
+    fn ended(&self, has_succeeded: bool) -> Record {
+        let outcome = if has_succeeded { JobOutcome::Succeeded } else { JobOutcome::Failed };
+        Record { outcome, ..self.record.start }
+    }
+
+    /// Stores `ended`, releases the lock, and reports `call_outcome` to the span and the observer.
+    pub(super) fn finish_as(self, ended: Record, call_outcome: &'static str) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let locks = self.guard().locks().clone();
             let hold = self.guard().hold().clone();
-            let CallInfo { function, path, .. } = &self.info;
+            let CallInfo { function, path, .. } = &self.record.info;
 
-            let outcome = if has_succeeded { JobOutcome::Succeeded } else { JobOutcome::Failed };
-            if let Err(error) = self.store(outcome).await {
-                log!(warn: function, %path, %outcome, error, "the outcome of this job could not be stored, so \
+            let outcome = ended.outcome;
+            if ended != self.record.start
+                && let Err(error) = self.record.store(ended).await
+            {
+                log!(warn: function, %path, %outcome, %error, "the outcome of this job could not be stored, so \
                     other calls may take the run for an interrupted one");
             }
-            if has_succeeded {
-                let last_success = Some(self.record.start_time());
-                locks.notify(&Event::JobChecked { call: &self.info, last_success });
+            if outcome == JobOutcome::Succeeded {
+                let last_success = Some(ended.start_time());
+                locks.notify(&Event::JobChecked { call: &self.record.info, last_success });
             } else {
                 self.guard().span().job_failed();
             }
@@ -112,52 +112,5 @@ impl JobRun {
             drop(self);
             locks.wait_for_release(&hold).await;
         })
-    }
-
-    /// This write needs no lock, because it changes nothing once another run has started.
-    async fn store(&self, outcome: JobOutcome) -> Result<(), String> {
-        let locks = self.guard().locks();
-        let CallInfo { function, path, .. } = &self.info;
-        let change = Change { from: self.record.encode(), to: Record { outcome, ..self.record }.encode() };
-        let began = locks.clock().now();
-        let mut has_warned = false;
-
-        loop {
-            let at_least = locks.clock().now() + OUTCOME_TIME;
-            let wait_until =
-                locks.store().lease().map_or(at_least, |lease| lease.valid_until().max(at_least));
-            let request = JobRequest {
-                path: path.clone(),
-                change: Some(change),
-                wait_until,
-                is_holder: true,
-                outlasts_queue: true,
-                call: Arc::downgrade(&self.in_progress),
-            };
-            let error = match locks.store().job(request).await {
-                Ok(reply) if reply.stored == Some(change.to) => return Ok(()),
-                Ok(_) => return Err("another run has started, or the record was reset".to_owned()),
-                Err(error) if self.may_retry(&error, locks.clock().elapsed(began)) => error,
-                Err(error) => return Err(error.to_string()),
-            };
-
-            if !std::mem::replace(&mut has_warned, true) {
-                log!(warn: function, %path, %outcome, %error, "the outcome of this job is not stored yet; zklock \
-                    keeps the job's lock and tries again");
-            }
-            locks.background().sleep_until(locks.clock().now() + PAUSE).await;
-        }
-    }
-
-    /// Decides whether to send the outcome again. No standby takes the run for interrupted while its lock
-    /// is held, but an error that never ends must not block the runs of later periods.
-    fn may_retry(&self, error: &Error, elapsed: Duration) -> bool {
-        let limit = match error {
-            Error::Unavailable { .. } if self.guard().remaining().is_some() => Duration::MAX,
-            Error::Unavailable { .. } => self.period.max(OUTCOME_TIME),
-            Error::Backend { .. } => OUTCOME_TIME,
-            _ => return false,
-        };
-        elapsed < limit && self.guard().is_held()
     }
 }

@@ -3,14 +3,15 @@
 //! The task reads the job's record, and sleeps or calls the job's function. That call takes the lock and decides again,
 //! as every call does, so a mistake here can cost a run but cannot repeat one.
 
-use std::{future::pending, sync::Weak, time::Duration};
+use std::{future::pending, mem::replace, sync::Weak, time::Duration};
 
 use futures_util::FutureExt as _;
 
 use super::{
     first_scheduling::{FirstScheduling, exchange},
-    rules::Reading,
-    ticket::{Job, Reply, Ticket},
+    report,
+    rules::{JobKind, Reading},
+    ticket::{DueRun, Job, Reply, Ticket},
 };
 use crate::{
     background::clock::Clock,
@@ -39,9 +40,14 @@ pub(crate) type Function = Box<dyn FnMut() -> BoxFuture<'static, Result<(), Stri
 pub(crate) struct Schedule {
     locks: Locks,
     function: Function,
-    /// The job as of its latest call, because its path and its period can be expressions.
+    /// The job as of its latest call, because its path and its `attempts` can be expressions.
     job: Job,
     first_scheduling: FirstScheduling,
+    has_logged_times: bool,
+    /// Whether the store has ever had a record of the job.
+    has_seen_record: bool,
+    /// The last record without an outcome for whose run this schedule has waited at the lock.
+    awaited: Option<Record>,
     pauses: Backoff,
     /// The kind of the error that has been logged since the last success.
     logged: Option<&'static str>,
@@ -63,9 +69,18 @@ impl Schedule {
                 "its job uses another `Locks`; call `schedule` on that one"
             }
             Some((job, _)) => {
-                let first_scheduling = FirstScheduling::new(locks);
-                let locks = locks.clone();
-                return Ok(Self { locks, function, job, first_scheduling, pauses: PAUSES, logged: None });
+                locks.job_paths().fix_timing(&job.info.path, &job.timing)?;
+                return Ok(Self {
+                    locks: locks.clone(),
+                    function,
+                    job,
+                    first_scheduling: FirstScheduling::new(locks),
+                    has_logged_times: false,
+                    has_seen_record: false,
+                    awaited: None,
+                    pauses: PAUSES,
+                    logged: None,
+                });
             }
         };
         Err(Error::config(format!("`{name}` cannot be scheduled, because {problem}")))
@@ -91,13 +106,16 @@ impl Schedule {
                     self.forget_errors();
                     Duration::ZERO
                 }
-                Err(error) => self.pause_after(&error),
+                Err(error) => {
+                    self.awaited = None;
+                    self.pause_after(&error)
+                }
             };
         }
     }
 
-    /// Sleeps for `pause`, and then until the job is due. Returns the start of its period.
-    async fn sleep_until_due(&mut self, mut pause: Duration) -> Result<i64, Error> {
+    /// Sleeps for `pause`, and then until the job is due.
+    async fn sleep_until_due(&mut self, mut pause: Duration) -> Result<DueRun, Error> {
         let longest = match self.locks.clock() {
             Clock::System => CHECK_INTERVAL,
             Clock::Test(_) => TEST_CHECK_INTERVAL,
@@ -117,14 +135,30 @@ impl Schedule {
 
             // A reset asks for a run in the current period, whenever that has started.
             let since = (reply.stored != Some(Record::RESET)).then_some(since);
+            self.has_seen_record |= reply.stored.is_some();
+            if !replace(&mut self.has_logged_times, true) {
+                report::next_times(&self.job.info, &self.job.rules, since, reading);
+            }
+
+            let start = self.job.rules.periods.at(reading.now).start;
             let next_call = self.job.rules.next_scheduled_call(since, reading);
-            if next_call <= reading.now {
-                return Ok(self.job.rules.periods.at(reading.now).start);
+            if self.must_stand_by(start, reading) || next_call <= reading.now {
+                return Ok(DueRun { start, since: since.filter(|_| !self.has_seen_record) });
             }
 
             self.forget_errors();
             pause = duration_of(next_call - reading.now).min(longest);
         }
+    }
+
+    /// Returns whether to wait at the lock for a run of the period at `start`, even before the next attempt is due. If a
+    /// shutdown interrupts a transactional job, this instance then repeats it at once.
+    fn must_stand_by(&mut self, start: i64, reading: Reading) -> bool {
+        let Some(last) = reading.last else { return false };
+        self.job.rules.kind == JobKind::Repeated
+            && last.outcome == JobOutcome::Started
+            && last.started >= start
+            && self.awaited.replace(last) != Some(last)
     }
 
     /// Passes the last run to the observer. A job that still waits for its first time is not reported, because it would
@@ -137,8 +171,8 @@ impl Schedule {
         self.locks.notify(&Event::JobChecked { call: &self.job.info, last_success });
     }
 
-    /// Calls the function for the period that starts at `due`. Fails if the job may still be due.
-    async fn call(&mut self, due: i64) -> Result<(), Error> {
+    /// Calls the function for the run that is `due`. Fails if the job may still be due.
+    async fn call(&mut self, due: DueRun) -> Result<(), Error> {
         let function = &mut self.function;
         let call = self.locks.scope(catch_panic("the job", async { function().await }));
         let (call, mut replies) = Ticket::offer(Some(due), call);

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use super::{
     period::Periods,
-    rules::{Decision, Reading, Rules},
+    rules::{Decision, JobKind, Reading, Rules},
 };
 use crate::store::job::{JobOutcome, Record};
 
 const PERIOD: i64 = 60_000;
-const ONE_ATTEMPT: Rules = Rules { periods: Periods::Fixed(PERIOD), attempts: 1 };
+const ONE_ATTEMPT: Rules = Rules { periods: Periods::Fixed(PERIOD), attempts: 1, kind: JobKind::Plain };
 
 #[test]
 fn no_period_has_too_many_starts_and_no_call_invents_a_success() {
@@ -29,7 +29,7 @@ fn no_period_has_too_many_starts_and_no_call_invents_a_success() {
 #[test]
 fn a_call_shortly_before_a_boundary_belongs_to_the_next_period() {
     for (period, early) in [(1000, 100), (PERIOD, 6000), (86_400_000, 10_000)] {
-        let rules = Rules { periods: Periods::Fixed(period), attempts: 1 };
+        let rules = Rules { periods: Periods::Fixed(period), attempts: 1, kind: JobKind::Plain };
         assert_eq!(rules.period_of_call(5 * period - early - 1), 4 * period);
         assert_eq!(rules.period_of_call(5 * period - early), 5 * period);
     }
@@ -79,7 +79,7 @@ impl World {
         Self {
             seed,
             random: seed.into(),
-            rules: Rules { periods: Periods::Fixed(PERIOD), attempts: 1 + seed % 3 },
+            rules: Rules { periods: Periods::Fixed(PERIOD), attempts: 1 + seed % 3, kind: JobKind::Plain },
             time: 10 * PERIOD,
             stored: None,
             callers: [CallState::Idle; 4],

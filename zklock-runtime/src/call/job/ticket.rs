@@ -8,7 +8,7 @@ use std::{cell::RefCell, future::pending};
 
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
-use super::{rules::Rules, run::JobRun, start::Starting};
+use super::{Timing, rules::Rules, run::JobRun, start::Starting};
 use crate::{call::chain, error::Error, observe::CallInfo};
 
 tokio::task_local! {
@@ -17,9 +17,18 @@ tokio::task_local! {
 
 #[derive(Clone)]
 pub(super) struct Ticket {
-    /// The start of the period for which the job should run. Without one, the job only describes itself.
-    due: Option<i64>,
+    /// The run that is due. Without one, the job only describes itself.
+    due: Option<DueRun>,
     replies: UnboundedSender<Reply>,
+}
+
+/// A run for which a schedule calls its job.
+#[derive(Clone, Copy)]
+pub(super) struct DueRun {
+    /// The start of the run's period.
+    pub(super) start: i64,
+    /// The moment of the job's first scheduling, if the job has never started.
+    pub(super) since: Option<i64>,
 }
 
 /// The job, and whether its body has started.
@@ -30,13 +39,14 @@ pub(super) struct Job {
     /// The id of the job's `Locks`.
     pub(super) locks: u64,
     pub(super) info: CallInfo,
+    pub(super) timing: Timing,
     pub(super) rules: Rules,
 }
 
 impl Ticket {
     /// Offers a ticket to the job that `call` reaches first.
     pub(super) fn offer<F: Future>(
-        due: Option<i64>,
+        due: Option<DueRun>,
         call: F,
     ) -> (impl Future<Output = F::Output>, UnboundedReceiver<Reply>) {
         let (replies, receiver) = mpsc::unbounded_channel();
@@ -51,6 +61,11 @@ impl Ticket {
             offer.take_if(|ticket| ticket.due.is_some()).or_else(|| offer.clone())
         };
         TICKET.try_with(take).ok().flatten()
+    }
+
+    /// Returns whether `schedule` has made this call to find its job.
+    pub(super) fn runs_nothing(&self) -> bool {
+        self.due.is_none()
     }
 
     /// Returns whether this task belongs to a schedule whose function has already called its job.
