@@ -51,6 +51,26 @@ async fn keyed(locks: &Locks, body: Body, #[tx] tx: &mut PgConnection) -> Outcom
     body.run(tx).await
 }
 
+#[zk_lock(path = "/carts", fair = false, locks = locks, transactional)]
+async fn unfair(locks: &Locks, body: Body, #[tx] tx: &mut PgConnection) -> Outcome {
+    body.run(tx).await
+}
+
+#[zklock::transactional(locks = locks)]
+async fn without_lock(locks: &Locks, body: Body, #[tx] tx: &mut PgConnection) -> Outcome {
+    body.run(tx).await
+}
+
+#[zk_lock(path = "/prices", write, locks = locks, transactional)]
+async fn writer(locks: &Locks, body: Body, #[tx] tx: &mut PgConnection) -> Outcome {
+    body.run(tx).await
+}
+
+#[zk_lock(path = "/prices", read, retry = 1, locks = locks, transactional(unfenced))]
+async fn reader(locks: &Locks, body: Body, #[tx] tx: &mut PgConnection) -> Outcome {
+    body.run(tx).await
+}
+
 #[zk_lock(path = "/exports", permits = 3, retry = 1, locks = locks, transactional(unfenced))]
 async fn shared(locks: &Locks, body: Body, #[tx] tx: &mut PgConnection) -> Outcome {
     body.run(tx).await
@@ -94,6 +114,10 @@ async fn g12_a_body_that_sends_commit_commits_nothing() -> Outcome {
                 Box::pin(fenced(locks, body)).await,
                 Box::pin(unfenced(locks, body)).await,
                 Box::pin(keyed(locks, body)).await,
+                Box::pin(unfair(locks, body)).await,
+                Box::pin(without_lock(locks, body)).await,
+                Box::pin(writer(locks, body)).await,
+                Box::pin(shared(locks, body)).await,
                 Box::pin(shared_and_keyed(locks, body)).await,
             ];
 
@@ -142,7 +166,7 @@ async fn g14_a_body_that_closes_the_guard_and_commits_is_not_replayed() -> Outco
 
 /// Such a call has no guard cursor, so the server accepts the COMMIT.
 #[tokio::test]
-async fn g12_a_permit_holder_that_commits_is_neither_repeated_nor_called_rolled_back() -> Outcome {
+async fn g12_a_reader_that_commits_is_neither_repeated_nor_called_rolled_back() -> Outcome {
     const SCRIPTS: [&str; 5] = [
         "COMMIT",
         "COMMIT AND CHAIN",
@@ -158,7 +182,7 @@ async fn g12_a_permit_holder_that_commits_is_neither_repeated_nor_called_rolled_
         for script in SCRIPTS {
             for ignores_errors in [false, true] {
                 let body = Body { script, ignores_errors };
-                let error = Box::pin(shared(&locks, body)).await.unwrap_err();
+                let error = Box::pin(reader(&locks, body)).await.unwrap_err();
 
                 let runs = pool.execute("DELETE FROM halves WHERE half = 1").await?.rows_affected();
                 assert_eq!(runs, 1, "{body:?}: {error}");

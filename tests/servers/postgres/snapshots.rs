@@ -37,14 +37,14 @@ async fn exclusive(locks: &Locks, observer: &PgPool, #[tx] tx: &mut PgConnection
 }
 
 #[tokio::test]
-async fn readers_and_permit_holders_keep_no_snapshot() -> Outcome {
+async fn only_a_reader_keeps_no_snapshot() -> Outcome {
     let (_, url) = database().await?;
     let observer = PgPool::connect(&url).await?;
     for pool in [observer.clone(), pooled(&url).await?] {
         let locks = with_long_limits(&url).pool(pool).await?;
 
         assert!(!reader(&locks, &observer).await?);
-        assert!(!permit_holder(&locks, &observer).await?);
+        assert!(permit_holder(&locks, &observer).await?);
         assert!(exclusive(&locks, &observer).await?);
     }
     Ok(())

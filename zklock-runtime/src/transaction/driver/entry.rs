@@ -16,7 +16,7 @@ pub struct Limits {
     pub(crate) isolation: Option<Isolation>,
     /// Whether the next statement advances a fence row.
     pub(crate) fenced: bool,
-    /// Whether the call has a shared lock and no `once` key, so that its transaction may well be a long read.
+    /// Whether the call has a read lock and no `once` key, so that its transaction may well be a long read.
     pub(crate) may_only_read: bool,
     /// Whether the next statement calls zklock's database function, and then sets the savepoint.
     pub(crate) calls_function: bool,

@@ -15,6 +15,7 @@ use crate::{
     boxed::outlined,
     error::Error,
     hold::Hold,
+    kind::Kind,
     observe::log,
     transaction::{
         driver::{Database, Limits, entry::Entered, symptoms},
@@ -273,7 +274,7 @@ impl<DB: Database> Begin<DB> {
             grace: self.grace,
             isolation: self.spec.isolation,
             fenced: !self.spec.unfenced,
-            may_only_read: self.hold.kind().is_shared() && self.once.is_none(),
+            may_only_read: self.hold.kind() == Kind::Read && self.once.is_none(),
             calls_function,
             row_wait: row_wait.map(|wait| wait.limit),
         }
