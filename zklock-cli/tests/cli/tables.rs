@@ -157,11 +157,13 @@ async fn doctor_shows_the_owners_and_adopt_closes_or_extends_their_list() {
     assert!(report.contains("ok       foreign-fence") && !report.contains("fence-owners"), "{report}");
 
     let as_of_0_2 = "DELETE FROM zklock_fence WHERE path LIKE 'floor:list:%' OR path LIKE 'floor:owner:%'";
+    run(&mail, "adopt --add --yes").await.expect_code(0);
+    write(&mail).await.unwrap();
     zklock::sqlx::raw_sql(as_of_0_2).execute(&pool).await.unwrap();
     write(&shop).await.unwrap();
     write(&mail).await.unwrap();
     let report = run(&shop, "doctor").await.expect_code(1).stdout;
-    for text in ["admits every chroot", &chroot(&shop), &chroot(&mail), "`zklock adopt`"] {
+    for text in ["an open list of chroots", &chroot(&shop), &chroot(&mail), "`zklock adopt`"] {
         assert!(report.contains(text), "{text}: {report}");
     }
 

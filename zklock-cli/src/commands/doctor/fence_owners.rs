@@ -6,8 +6,8 @@ use crate::commands::adopt::NO_EXCLUSION;
 /// The condition for the marker, the entries and the seals.
 pub(super) const IS_LISTED: &str = "path LIKE 'floor:owner%' OR path LIKE 'floor:list:%'";
 
-const CLOSE_THE_LIST: &str = "An instance with a wrong or missing chroot is accepted, and can lose updates. Check the \
-    chroots of all services, because the list lacks instances of 0.2 and can lack others. Correct any wrong one, and run \
+const CLOSE_THE_LIST: &str = "A chroot that is not listed gets `ForeignFence` unless it has fence rows, but 0.3 accepts \
+    every chroot. Check the chroots of all services, because the list lacks instances of 0.2 and can lack others. Correct any wrong one, and run \
     `zklock adopt` with the same options as this command. Each further chroot of a separate service is refused until you run `zklock adopt --add` with its address.";
 
 const COMPARE_CHROOTS: &str = "Transactions fail with `ForeignFence`. Correct the chroot in this address. If the locks \
@@ -94,7 +94,7 @@ impl Owners {
         let is_open = self.seal.is_none() && (self.begin_with(ours) || (self.is_empty() && has_rows));
         if is_open && ours.chroot_digest.is_some() {
             let message =
-                format!("the fence table admits every chroot of this ensemble; it lists {}", self.describe());
+                format!("the fence table has an open list of chroots; it lists {}", self.describe());
             report.add(Level::Warning, "fence-owners", message, CLOSE_THE_LIST);
         } else if self.names().len() > 1 {
             let message = format!("the fence table lists {}", self.describe());

@@ -3,9 +3,9 @@
 //! - The *marker* names the store of the first owner. Its `writer` has the store's id, and its `attempt` the second id
 //!   (see `Row::alias`). Release 0.2.0 knows only this row.
 //! - The *seal* closes the list of a ZooKeeper store, and has a digest of the first owner's chroot in its `attempt`.
-//!   Without a seal, the list is open and admits every chroot of the marker's store.
-//! - An *entry* names a store and a chroot. It admits that owner if an operator has added it. The other entries only
-//!   show `zklock doctor` which chroots write to the table, so a process that writes one late gains nothing.
+//!   Without a seal, the list is open, and admits the chroots of the marker's store that have an entry or rows.
+//! - An *entry* names a store and a chroot. It admits that owner if an operator has added it. Once the list is closed, the
+//!   other entries only show `zklock doctor` which chroots write, so a process that writes one late gains nothing.
 //!
 //! The seal's key and each added entry's `writer` have the marker's id, so the list ends when 0.2.0 adopts the table for
 //! another store. The other columns make all these rows look like the closed floor row of a store that does not exist,
@@ -38,7 +38,8 @@ const ADDED: &[u8] = b"added";
 const LONGEST_NAME: usize = 400;
 
 impl Claimant {
-    /// Compares the claimant with the owners. Returns `None` if the table has no marker that meets `condition`.
+    /// Compares the claimant with the owners. Returns `None` if the table has no marker that meets `condition`, or if
+    /// its list is open and no chroot has written yet.
     pub(super) async fn read_verdict<S: Statements>(
         &self,
         connection: &mut S,
@@ -50,8 +51,11 @@ impl Claimant {
         let Some(first) = ids(&marker).next() else { return Ok(Some(Permission::Refused(None))) };
 
         let is_same_store = ids(&marker).any(|id| id == self.ensemble || Some(id) == self.alias);
-        if is_same_store && self.passes_seal(connection, first).await? {
-            return Ok(Some(Permission::Accepted));
+        if is_same_store {
+            let Some(is_admitted) = self.admits_chroot(connection, first).await? else { return Ok(None) };
+            if is_admitted {
+                return Ok(Some(Permission::Accepted));
+            }
         }
 
         let is_added = format!(
@@ -67,15 +71,18 @@ impl Claimant {
         }))
     }
 
-    /// Returns whether the list of the store `first` is open, or has been closed for the claimant's chroot.
-    async fn passes_seal<S: Statements>(
+    /// Returns whether the list of the store `first` admits the claimant's chroot, or `None` if any chroot may close it.
+    async fn admits_chroot<S: Statements>(
         &self,
         connection: &mut S,
         first: Ensemble,
-    ) -> Result<bool, S::Error> {
-        let Some(chroot) = &self.chroot else { return Ok(true) };
+    ) -> Result<Option<bool>, S::Error> {
+        let Some(chroot) = &self.chroot else { return Ok(Some(true)) };
         let seal = self.find(connection, &["attempt"], &format!("path = '{}'", seal_key(first))).await?;
-        Ok(seal.is_none_or(|digest| digest == hex::encode(chroot_digest(chroot))))
+        match seal {
+            Some(digest) => Ok(Some(digest == hex::encode(chroot_digest(chroot)))),
+            None => self.is_known_chroot(connection, chroot).await,
+        }
     }
 
     /// Returns whether the claimant has a chroot that it should enter in the list.
@@ -204,7 +211,7 @@ impl Claimant {
     }
 
     /// Returns the key of the claimant's entry. `id` is one of its store's ids.
-    fn entry_key(&self, id: Ensemble) -> String {
+    pub(super) fn entry_key(&self, id: Ensemble) -> String {
         format!("{MARKER}:{}{}", hex::encode(id.to_bytes()), self.chroot_name())
     }
 

@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::list::{bytes, ids, literal};
+use super::{
+    list::{bytes, ids, literal},
+    open_list::IS_WRITTEN,
+};
 use crate::{
     token::Ensemble,
     transaction::{
@@ -34,6 +37,8 @@ pub(crate) struct Claimant {
     pub(crate) alias: Option<Ensemble>,
     /// See [`Row::chroot`].
     pub(crate) chroot: Option<Arc<str>>,
+    /// The key of the row that the claimant is about to write, or an empty text.
+    pub(crate) key: String,
     /// See [`Row::server_table`].
     pub(crate) server_table: Option<Arc<str>>,
     /// Whether the connection may write the owners. If not, the existing rows decide alone.
@@ -62,7 +67,15 @@ impl Claimant {
     /// Returns a claimant of the table to which the connection's search path leads.
     pub(crate) fn new(ensemble: Ensemble, alias: Option<Ensemble>, chroot: Option<&str>) -> Self {
         let chroot = chroot.map(Into::into);
-        Self { table: TABLE.into(), ensemble, alias, chroot, server_table: None, may_write: true }
+        Self {
+            table: TABLE.into(),
+            ensemble,
+            alias,
+            chroot,
+            key: String::new(),
+            server_table: None,
+            may_write: true,
+        }
     }
 
     pub(crate) fn of(row: &Row) -> Self {
@@ -72,6 +85,7 @@ impl Claimant {
             ensemble: id(row.ensemble),
             alias: row.alias.map(id),
             chroot: row.chroot.clone(),
+            key: row.key.clone(),
             server_table: row.server_table.clone(),
             may_write: true,
         }
@@ -105,12 +119,17 @@ impl Claimant {
             return Ok(Permission::Refused(ids(&rival).next()));
         }
 
+        if let Some(chroot) = self.chroot.as_ref().filter(|_| !self.may_write)
+            && self.is_known_chroot(connection, chroot).await? == Some(false)
+        {
+            return Ok(Permission::Refused(Some(self.ensemble)));
+        }
         if self.ensemble == Ensemble::MEMORY || !self.may_write {
             return Ok(Permission::Accepted);
         }
 
         // Several chroots may have written the existing rows, so their list stays open. The rows that the claimant takes
-        // over from `memory:` do not count, unless a concurrent claim has already taken them.
+        // over from `memory:` do not count.
         let closes_list = self.chroot.is_some() && !self.has_rows(connection).await?;
         self.take_over_from_memory(connection, &own_floor.unwrap_or_default()).await?;
         self.insert_marker(connection, closes_list).await?;
@@ -134,10 +153,10 @@ impl Claimant {
         Ok(verdict.filter(|_| !must_write))
     }
 
-    /// Returns whether the claimant's store has fenced a path in this table, which has no rival.
-    async fn has_rows<S: Statements>(&self, connection: &mut S) -> Result<bool, S::Error> {
+    /// Returns whether any store except `memory:` has committed a path's row in this table.
+    pub(super) async fn has_rows<S: Statements>(&self, connection: &mut S) -> Result<bool, S::Error> {
         let memory = bytes(S::DIALECT, &Ensemble::MEMORY.to_bytes());
-        let is_row = format!("{IS_PATH} AND writer <> 'unused' AND ensemble <> {memory}");
+        let is_row = format!("{IS_PATH} AND {IS_WRITTEN} AND ensemble <> {memory}");
         Ok(self.find(connection, &["ensemble"], &is_row).await?.is_some())
     }
 

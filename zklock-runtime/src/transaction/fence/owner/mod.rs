@@ -5,6 +5,7 @@
 //! to a table therefore becomes its owner, and every newcomer is refused until an operator lets it adopt the table or
 //! adds it. A table without an owner goes to the store of its existing rows. `memory:` does not become an owner, and
 //! loses its rows to the first other store. `marker` has these rules, and `list` has the rows that store the owners.
+//! `open_list` finds the chroots that own a table of release 0.2.
 //!
 //! A process checks the owners before its first write to a table, and remembers the result. It checks them
 //! again before a floor row is created, which covers an emptied table and a connection that has changed its database.
@@ -12,6 +13,7 @@
 
 mod list;
 mod marker;
+mod open_list;
 
 use std::{
     fmt,
@@ -72,8 +74,9 @@ impl PoolState {
         }
 
         outlined(async {
-            let floor = Row { key: row.floor.clone(), ..self.with_server_table(row) };
-            let claimant = Claimant::of(&floor);
+            let row = self.with_server_table(row);
+            let claimant = Claimant::of(&row);
+            let floor = Row { key: row.floor.clone(), ..row };
 
             let mut verdict = claim::<DB>(connection, &claimant).await;
             if verdict.as_ref().is_err_and(symptoms::is_missing_table) {
