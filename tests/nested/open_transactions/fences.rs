@@ -1,11 +1,11 @@
 //! The fence of a plain lock that a transaction keeps. A second connection advances its row at the grant, and the
-//! transaction does so again before COMMIT.
+//! transaction does so again before COMMIT. The lock of a joined call needs the same if a savepoint undoes that call.
 
 use futures_util::future::join_all;
 use tokio::sync::Barrier;
 use zklock::{
     Error, Locks,
-    sqlx::{Pool, pool::PoolOptions},
+    sqlx::{self, Connection as _, Pool, pool::PoolOptions},
     zk_lock,
 };
 use zklock_fixtures::{
@@ -17,7 +17,7 @@ use zklock_testkit::Request;
 
 use super::{
     CREATE_REPORTER, Connection, Database, Shop,
-    account::{Form, call_in, open, open_with_locks_in_database, own},
+    account::{FORMS, Form, call_in, open, open_with_locks_in_database, own},
     transaction::{in_transaction, open_writer},
 };
 
@@ -93,6 +93,94 @@ async fn g02_a_transaction_does_not_commit_after_a_newer_holder_of_its_plain_loc
     let Err(Problem::Lock(error @ Error::NotCommitted { .. })) = older else { panic!("{older:?}") };
     assert!(error.is_retryable(), "{error}");
     assert_eq!((shop.is_written(1).await?, shop.is_written(2).await?), (false, true));
+    Ok(())
+}
+
+/// Takes the lock `/account` in a joined call, and undoes that call. With `by_savepoint`, the call succeeds in a savepoint
+/// of the outer body. Otherwise it fails.
+async fn join_and_undo(
+    shop: &Shop,
+    form: Form,
+    by_savepoint: bool,
+    tx: &mut Connection,
+) -> Result<(), Problem> {
+    if by_savepoint {
+        let mut savepoint = tx.begin().await?;
+        return call_in(shop, form, &mut savepoint, 9, Then::Return).await;
+    }
+    assert!(call_in(shop, form, tx, 9, Then::Fail).await.is_err());
+    Ok(())
+}
+
+async fn stored_token(shop: &Shop) -> sqlx::Result<Vec<u8>> {
+    sqlx::query_scalar("SELECT token FROM zklock_fence WHERE path = '/account'").fetch_one(&shop.direct).await
+}
+
+/// Returns whether another transaction could write the fence row of `/account` now.
+async fn is_row_free(shop: &Shop) -> sqlx::Result<bool> {
+    let mut tx = shop.direct.begin().await?;
+    let lock = "SELECT token FROM zklock_fence WHERE path = '/account' FOR UPDATE SKIP LOCKED";
+    let row = sqlx::query(lock).fetch_optional(&mut *tx).await?;
+    tx.rollback().await?;
+    Ok(row.is_some())
+}
+
+#[tokio::test]
+async fn g02_a_transaction_does_not_commit_after_a_newer_holder_of_the_lock_of_an_undone_call() -> Outcome {
+    for by_savepoint in [true, false] {
+        let shop = open().await?;
+        let rival = rival_of(&shop).await?;
+        own(&shop, 0, Then::Return).await?;
+
+        let (here, mut paused) = pause();
+        let older = in_transaction(&shop.locks, async |tx| {
+            join_and_undo(&shop, Form::Joined, by_savepoint, tx).await?;
+            insert(tx, 1).await?;
+            here.here().await;
+            Ok::<_, Problem>(())
+        });
+        let newer = async {
+            paused.reached().await?;
+            // If InnoDB has kept the row locked, a newer holder would wait for the transaction.
+            let is_free = is_row_free(&shop).await?;
+            if is_free {
+                Box::pin(own(&rival, 2, Then::Return)).await?;
+            }
+            paused.go_on();
+            Outcome::Ok(is_free)
+        };
+        let (older, was_overtaken) = tokio::join!(Box::pin(older), newer);
+        let was_overtaken = was_overtaken?;
+
+        assert_eq!(shop.is_written(1).await?, !was_overtaken, "{by_savepoint}: {older:?}");
+        assert_eq!(
+            matches!(older, Err(Problem::Lock(Error::NotCommitted { .. }))),
+            was_overtaken,
+            "{older:?}"
+        );
+    }
+    Ok(())
+}
+
+/// If the row kept its old token, an older holder could commit after this transaction.
+#[tokio::test]
+async fn g02_a_transaction_commits_the_token_of_an_undone_call() -> Outcome {
+    let shop = open().await?;
+    own(&shop, 0, Then::Return).await?;
+    for (form, by_savepoint) in FORMS.into_iter().flat_map(|form| [(form, true), (form, false)]) {
+        let before = stored_token(&shop).await?;
+
+        let body = async |tx: &mut Connection| {
+            join_and_undo(&shop, form, by_savepoint, tx).await?;
+            Ok::<_, Problem>(stored_token(&shop).await?)
+        };
+        let meanwhile = Box::pin(in_transaction(&shop.locks, body)).await?;
+
+        assert!(stored_token(&shop).await? > before, "{form:?} {by_savepoint}");
+        // Only a call in a savepoint of the body needs a second connection.
+        assert_eq!(meanwhile > before, by_savepoint, "{form:?}");
+        shop.run("DELETE FROM orders WHERE id = 9").await?;
+    }
     Ok(())
 }
 

@@ -22,7 +22,10 @@ pub(crate) struct InnerLocks {
     pub(crate) fenced: HashSet<u64>,
     /// The locks whose fence rows this transaction has locked, each with the id of the joined call's hold that did so.
     pub(crate) written: HashMap<u64, u64>,
-    /// The plain locks whose fence rows the transaction must advance before COMMIT.
+    /// Whether a rollback to a savepoint unlocks the rows that it restores, as on PostgreSQL.
+    pub(super) rollback_frees_rows: bool,
+    /// The locks whose fence rows the transaction must advance before COMMIT. These are the plain locks, and those of
+    /// joined calls whose write to the row may have been rolled back.
     pub(crate) due: HashSet<u64>,
 }
 
@@ -91,11 +94,12 @@ impl Frame {
     pub(in crate::call) fn note_written_rows(&self, connection: usize, may_be_freed: bool) {
         let Some(Body { hold, extras, .. }) = self.as_body() else { return };
         self.with_transaction_on(connection, |_, open| {
+            open.inner_locks.rollback_frees_rows = may_be_freed;
             for part in hold.parts() {
                 open.inner_locks.written.entry(part.root_id()).or_insert(hold.id());
             }
         });
-        extras.lock().get_or_insert_default().open_savepoint = may_be_freed.then_some(connection);
+        extras.lock().get_or_insert_default().open_savepoint = Some(connection);
     }
 
     /// Records that this joined call has released its savepoint, so that its fence rows stay locked.
@@ -107,15 +111,23 @@ impl Frame {
         }
     }
 
-    /// Forgets the fence rows of a joined call that ends without a released savepoint, and those of the calls inside it,
-    /// whose holds have higher ids. A plain lock that re-enters one of these paths must be fenced again (G2).
+    /// Handles the fence rows of a joined call that ends without a released savepoint, and those of the calls inside it,
+    /// whose holds have higher ids. The outer body may still write under these locks, so the rows must be advanced again
+    /// before COMMIT. If they are unlocked, a plain lock that re-enters one of the paths must fence it at once (G2).
     pub(super) fn forget_undone_rows(&self) {
         let Some(Body { hold, extras, .. }) = self.as_body() else { return };
         let Some(connection) = extras.lock().as_ref().and_then(|extras| extras.open_savepoint) else {
             return;
         };
         self.with_transaction_on(connection, |_, open| {
-            open.inner_locks.written.retain(|_, by| *by < hold.id());
+            let InnerLocks { written, due, held_at_begin, rollback_frees_rows, .. } = &mut open.inner_locks;
+            written.retain(|grant, by| {
+                let is_undone = *by >= hold.id();
+                if is_undone && !held_at_begin.contains(grant) {
+                    due.insert(*grant);
+                }
+                !(is_undone && *rollback_frees_rows)
+            });
         });
     }
 
