@@ -148,8 +148,9 @@ async fn a_role_that_can_read_all_tables_except_ours_gets_its_grant() {
     let dump = async || Command::new("pg_dump").arg(&url).output().await.unwrap().status.success();
 
     let found = backups().await;
-    assert_eq!(found.len(), 1, "{found:#?}");
+    assert_eq!(found.len(), 2, "{found:#?}");
     expect(&found, &[&format!("warning backup: the role {role} can read every table except public.zklock_")]);
+    expect(&found, &[&format!("note backup: the role {role}_anonymous can read every table except")]);
     assert!(!dump().await);
 
     let report = finish(site.zklock("doctor")).await.stdout;

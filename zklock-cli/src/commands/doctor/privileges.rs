@@ -77,16 +77,18 @@ async fn report_other_roles(report: &mut Report, connection: &mut PgConnection) 
     Ok(())
 }
 
-/// Names each login that can read all tables except zklock's, because its `pg_dump` fails and saves nothing.
+/// Names each role that can read all tables except zklock's, because its `pg_dump` fails and saves nothing.
 async fn report_blocked_backups(report: &mut Report, connection: &mut PgConnection) -> sqlx::Result<()> {
     for row in connection.rows(include_str!("blocked_backups.sql")).await? {
         let [role, objects, access] = &row[..] else { continue };
 
-        // A login that also writes is more likely to belong to a service than to a backup.
+        // A login that also writes is more likely to belong to a service than to a backup. A role without a login
+        // may serve `pg_dump --role`, but the anonymous role of a public API looks the same.
         let level = if access == "read" { Level::Warning } else { Level::Note };
         let message = format!("the role {role} can read every table except {objects}, so its pg_dump fails");
+        let condition = if access == "no login" { " with `--role`, and serves no public API" } else { "" };
         let advice = format!(
-            "If this role makes backups, run this as the tables' owner:\nGRANT SELECT ON {objects} TO {role};"
+            "If this role makes backups{condition}, run this as the tables' owner:\nGRANT SELECT ON {objects} TO {role};"
         );
         report.add(level, BACKUP_CHECK, message, &advice);
     }
