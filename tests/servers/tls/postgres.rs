@@ -112,6 +112,16 @@ async fn a_wrong_certificate_during_a_reconnect_is_an_outage_for_a_job() {
     assert!(runs(yearly(&locks, "/job")).await.unwrap());
 }
 
+#[tokio::test]
+async fn a_server_certificate_that_is_an_authority_is_named() {
+    let postgres = SecuredPostgres::start().await.unwrap();
+    let parts = ["ca.key", "ca.pem"].map(|name| fs::read(postgres.certificates.file(name)).unwrap());
+    fs::write(postgres.certificates.file("postgres.pem"), parts.concat()).unwrap();
+    postgres.server.restart().await.unwrap();
+
+    expect_mistake(&postgres.url().replace("verify-full", "require"), "has `CA:TRUE`").await;
+}
+
 /// Runs the next test in a new process, in which no provider has been installed yet.
 fn the_mode_verify_ca_finds_a_provider(postgres: &SecuredPostgres) {
     let url = postgres.url().replace("verify-full", "verify-ca").replace("localhost", "127.0.0.1");

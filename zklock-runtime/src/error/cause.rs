@@ -60,6 +60,7 @@ impl Cause {
     pub(crate) fn tls_mistake(error: &sqlx::Error) -> Option<String> {
         let advice = match error {
             sqlx::Error::Tls(_) if !sqlx_core::net::tls::available() => "enable zklock's feature `sqlx-tls`",
+            _ if let Some(advice) = Self::authority_as_server(error) => advice,
             _ if is_tls_mistake(error) => {
                 "check the TLS mode, the CA file, the host name and the client certificate. In an address that zklock \
                  reads, an authority in `sslrootcert`, PGSSLROOTCERT or `ssl-ca` is verified if TLS is required. \
@@ -69,6 +70,16 @@ impl Cause {
             _ => return None,
         };
         Some(format!("{}; {advice}", Self::message_of(error)))
+    }
+
+    /// Returns an explanation if rustls has refused a server's certificate for being an authority. In rustls 0.23, only the
+    /// text of the error names that cause.
+    #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "zookeeper-tls"))]
+    pub(crate) fn authority_as_server(error: &dyn fmt::Display) -> Option<&'static str> {
+        error.to_string().contains("CaUsedAsEndEntity").then_some(
+            "the server's certificate has `CA:TRUE`, as a self-signed one of `openssl req -x509` does, and rustls refuses \
+             that. Create it again with `-addext basicConstraints=critical,CA:FALSE -addext subjectAltName=DNS:HOST`",
+        )
     }
 
     /// Returns the wrapped error, which can be downcast to its concrete type.

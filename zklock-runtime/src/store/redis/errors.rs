@@ -138,6 +138,8 @@ fn advice(server: &ConnectionAddr, text: &str) -> Option<&'static str> {
     let rejections = ["UnknownCA", "BadCertificate", "UnsupportedCertificate", "Certificate", "DecryptError"];
     Some(if text.contains("not valid for name") {
         "use a host name that the certificate lists, or give that name in the option `tls_name`"
+    } else if let Some(advice) = Cause::authority_as_server(&text) {
+        advice
     } else if text.contains("invalid peer certificate") || text.contains(NO_SYSTEM_ROOTS) {
         "check the server's certificate, and name its authority in the option `ca`"
     } else if ["CertificateRequired", "HandshakeFailure"].iter().any(is_alert) {

@@ -14,7 +14,7 @@ use zookeeper_client as zk;
 
 use super::socket::{self, MAX_ANSWER};
 use crate::{
-    error::Error,
+    error::{Cause, Error},
     store::{
         crypto,
         pem_file::PemFile,
@@ -157,7 +157,9 @@ impl Tls {
                     self.files.ca
                 )
             }
-            InvalidCertificate(_) => "its certificate is not valid".to_owned(),
+            InvalidCertificate(_) => {
+                Cause::authority_as_server(error).unwrap_or("its certificate is not valid").to_owned()
+            }
             AlertReceived(
                 Alert::BadCertificate
                 | Alert::CertificateExpired
