@@ -66,6 +66,22 @@ fn the_error_names_the_mistake() {
     }
 }
 
+/// Neither `admin` nor a refused address opens a connection.
+#[test]
+fn a_lost_tls_mode_is_refused_unless_the_server_is_on_this_machine() {
+    for (form, cause) in [
+        ("postgres://app:hunter2@HOST/shop&sslmode=require", "wrong separator"),
+        ("postgres://HOST/shop?password=hunter2 sslmode=require", "wrong separator"),
+        ("mysql://app:hunter2@HOST/shop?ssl-mode=required&ssl-mode=preferred", "replaces a stronger one"),
+    ] {
+        let error = Locks::builder(&form.replace("HOST", "db.invalid")).admin().unwrap_err();
+        let text = error.to_string();
+        assert!(error.kind() == "config" && text.contains(cause) && !text.contains("hunter2"), "{text}");
+
+        Locks::builder(&form.replace("HOST", "127.0.0.1")).admin().unwrap();
+    }
+}
+
 #[tokio::test]
 async fn a_password_is_never_shown() {
     log::start();

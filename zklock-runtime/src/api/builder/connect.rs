@@ -168,6 +168,10 @@ impl LocksBuilder {
             ));
         }
 
+        if let Some(reason) = self.pool_mistake {
+            return Err(Error::config(format!("the connections of the pool may be unencrypted: {reason}")));
+        }
+
         #[cfg(feature = "sqlx")]
         crate::transaction::check_declared_names()?;
         #[cfg(feature = "sqlite")]
@@ -339,12 +343,23 @@ pub(crate) fn driver_address(url: &str) -> Result<String, Error> {
     }
 
     #[cfg(any(feature = "postgres", feature = "mysql"))]
-    return address::for_driver(url).map_err(|reason| {
+    return with_expected_tls(url).map_err(|reason| {
         let reason = address::misplaced_password(url).unwrap_or(&reason);
         Error::config(format!("cannot connect to {:?}: {reason}", without_secrets(url)))
     });
     #[cfg(not(any(feature = "postgres", feature = "mysql")))]
     Ok(url.to_owned())
+}
+
+/// Translates `url` for sqlx, unless its connections would have less TLS than it suggests.
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+fn with_expected_tls(url: &str) -> Result<String, String> {
+    use address::plain_text::{Build, weakened_tls};
+
+    let translated = address::for_driver(url)?;
+    let build =
+        Build { has_tls: sqlx_core::net::tls::available(), has_other_library: sql::tls::HAS_OTHER_LIBRARY };
+    weakened_tls(url, &translated, build).map_or(Ok(translated), |reason| Err(reason.to_owned()))
 }
 
 /// Returns how long connecting to `url` may take, unless the builder sets another limit.

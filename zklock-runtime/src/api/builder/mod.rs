@@ -65,6 +65,8 @@ pub struct LocksBuilder {
     database: Option<Box<dyn Fn(bool) -> Connect + Send + Sync>>,
     /// Whether `Locks::database` was given an SQLite pool.
     has_sqlite_pool: bool,
+    /// The reason to refuse a pool that the builder has been given.
+    pool_mistake: Option<&'static str>,
     identity: String,
     parts: Parts,
     clock: Option<TestClock>,
@@ -155,6 +157,7 @@ impl Locks {
             #[cfg(feature = "sqlx")]
             database: None,
             has_sqlite_pool: false,
+            pool_mistake: None,
             identity: default_identity(),
             parts: Parts {
                 defaults: Defaults {
@@ -322,7 +325,8 @@ impl LocksBuilder {
         ))]
         crate::store::sql::prepare_tls(&*pool.connect_options());
         #[cfg(feature = "postgres")]
-        if (&pool as &dyn std::any::Any).is::<sqlx::PgPool>() {
+        if let Some(pool) = (&pool as &dyn std::any::Any).downcast_ref::<sqlx::PgPool>() {
+            self.pool_mistake = address::plain_text::weakened_pool(&pool.connect_options());
             warnings::environment::check_postgres(None);
         }
         self.parts.databases.add(pool);

@@ -39,11 +39,19 @@ pub(crate) fn prepare_tls(options: &dyn Any) {
     }
 }
 
+/// Whether the application may connect to PostgreSQL through another library than zklock's sqlx.
+pub(crate) const HAS_OTHER_LIBRARY: bool = cfg!(any(
+    feature = "sqlx-0_8",
+    feature = "diesel-2",
+    feature = "diesel-async-0_9",
+    feature = "tokio-postgres-0_7"
+));
+
 /// Returns whether a connection with `options` would use TLS if only sqlx had been built with it, while the
 /// application connects through another library. That library's TLS feature does not reach zklock's sqlx.
 #[cfg(feature = "postgres")]
 pub(crate) fn lacks_tls(options: &sqlx::postgres::PgConnectOptions) -> bool {
-    cfg!(any(feature = "sqlx-0_8", feature = "diesel-async-0_9", feature = "tokio-postgres-0_7"))
+    HAS_OTHER_LIBRARY
         && !sqlx_core::net::tls::available()
         && matches!(options.get_ssl_mode(), sqlx::postgres::PgSslMode::Prefer)
         && options.get_socket().is_none()

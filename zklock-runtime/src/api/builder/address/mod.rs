@@ -7,7 +7,7 @@ mod sql;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 #[cfg(any(feature = "postgres", feature = "mysql"))]
-pub(super) use self::sql::{connect_timeout, for_driver};
+pub(super) use self::sql::{connect_timeout, for_driver, plain_text};
 #[cfg(feature = "sqlite")]
 use crate::error::Error;
 use crate::typed::{

@@ -2,8 +2,10 @@
 //!
 //! sqlx ignores each parameter that it does not know. [`for_driver`] therefore translates the parameters of other
 //! clients, or drops them if they affect neither the locks nor the protection of the connection. `verification`
-//! finds the TLS mode that an address asks for, and `refusal` explains the parameters that remain.
+//! finds the TLS mode that an address asks for, and `refusal` explains the parameters that remain. `plain_text`
+//! refuses an address that would lose its TLS.
 
+pub(in crate::api::builder) mod plain_text;
 mod refusal;
 #[cfg(test)]
 mod tests;
@@ -112,6 +114,18 @@ impl<'a> SqlAddress<'a> {
 
         match (&*parameter.name, &*parameter.value) {
             ("connect_timeout", seconds) => seconds.parse::<i32>().is_ok(),
+            // zklock's heartbeats notice a dead connection, and sqlx always uses UTF-8.
+            (
+                "keepalives"
+                | "keepalives_idle"
+                | "keepalives_interval"
+                | "keepalives_count"
+                | "tcp_user_timeout",
+                number,
+            ) => self.is_postgres() && number.parse::<u32>().is_ok(),
+            ("client_encoding", name) => {
+                self.is_postgres() && name.replace('-', "").eq_ignore_ascii_case("utf8")
+            }
             // These values demand no protection.
             ("channel_binding" | "gssencmode", "prefer" | "disable") => self.is_postgres(),
             ("sslaccept", "accept_invalid_certs") => true,

@@ -28,6 +28,8 @@ fn the_addresses_of_providers_are_translated() {
         ("postgres", "sslrootcert=system&gssencmode=disable", "sslmode=verify-full"),
         ("postgres", "sslmode=require\n&sslrootcert=a#b", "sslrootcert=a&sslmode=verify-ca#b"),
         ("postgres", "sslmode=require&sslrootcert=&channel_binding=prefer", "sslmode=require&sslrootcert="),
+        ("postgres", "keepalives=1&keepalives_idle=30&client_encoding=utf8&port=1", "port=1"),
+        ("postgres", "client_encoding=UTF-8&tcp_user_timeout=5000&port=1", "port=1"),
         // MySQL's client
         ("mysql", "ssl-mode=REQUIRED&ssl-ca=a", "ssl-ca=a&ssl-mode=verify_ca"),
         ("mysql", "ssl-ca=a", "ssl-ca=a&ssl-mode=verify_ca"),
@@ -67,6 +69,8 @@ fn an_ignored_parameter_is_named() {
         ("postgres://db/shop?chanel_binding=require", "`sslmode=verify-full&"),
         ("postgres://db/shop?pgbouncer=true;sslmode=require", "`sslmode=verify-full&"),
         ("postgres://db/shop?sslmode=require?pgbouncer=true", "second `?`"),
+        ("postgres://db/shop?keepalives=1;sslmode=require", "`sslmode=verify-full&"),
+        ("postgres://db/shop?client_encoding=latin1", "`client_encoding` would be ignored"),
         ("postgres://db/shop?sslcrl=a", "cannot enforce"),
         ("postgres://db/shop?gssencmode=require", "cannot enforce"),
         ("mysql://db/shop?useSSL=false", "`useSSL` would be ignored; remove it"),
@@ -87,6 +91,67 @@ fn parameters_that_sqlx_reads_are_accepted() {
         "redis://cache?prefix=shop",
     ] {
         assert_eq!(ignored_parameter(url), None, "{url}");
+    }
+}
+
+#[cfg(all(feature = "postgres", feature = "mysql"))]
+mod tls {
+    use super::{for_driver, plain_text::*};
+
+    const WITH_TLS: Build = Build { has_tls: true, has_other_library: true };
+    const ONLY_SQLX: Build = Build { has_tls: false, has_other_library: false };
+    const OTHER_LIBRARY: Build = Build { has_tls: false, has_other_library: true };
+
+    fn refusal(url: &str, build: Build) -> Option<&'static str> {
+        weakened_tls(url, &for_driver(url).unwrap(), build)
+    }
+
+    #[test]
+    fn an_address_that_would_lose_its_tls_is_refused_except_on_loopback() {
+        for (form, build, cause) in [
+            ("postgres://HOST/shop&sslmode=require", WITH_TLS, "wrong separator"),
+            ("postgres://HOST/shop？sslmode＝require", WITH_TLS, "wrong separator"),
+            ("postgres://HOST/shop?sslrootcert=a;sslmode=verify-full", WITH_TLS, "wrong separator"),
+            (
+                "postgres://HOST/shop?sslmode=require&application_name=a,sslMode=verify-ca",
+                WITH_TLS,
+                "wrong separator",
+            ),
+            ("postgres://HOST/shop?sslmode=verify-full&ssl-mode=require", WITH_TLS, "stronger"),
+            ("mysql://HOST/shop?ssl-mode=REQUIRED&sslmode=disabled", WITH_TLS, "stronger"),
+            ("postgres://HOST/shop", OTHER_LIBRARY, "`sqlx-tls`"),
+            ("postgres://HOST/shop?sslmode=prefer", OTHER_LIBRARY, "`sqlx-tls`"),
+            ("postgres://HOST/shop?sslrootcert=a", ONLY_SQLX, "`sqlx-tls`"),
+            ("mysql://HOST/shop?ssl-cert=a&ssl-key=b", ONLY_SQLX, "`sqlx-tls`"),
+        ] {
+            for host in ["db.invalid", "192.0.2.1:5432", "[2001:db8::1]", "localhost.invalid"] {
+                let url = form.replace("HOST", host);
+                assert!(refusal(&url, build).is_some_and(|reason| reason.contains(cause)), "{url}");
+            }
+            for host in ["localhost", "127.0.0.2:5432", "[::1]", "[::ffff:127.0.0.1]"] {
+                assert_eq!(refusal(&form.replace("HOST", host), build), None, "{form} {host}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_address_that_gets_what_it_asks_for_is_accepted() {
+        for (url, build) in [
+            ("postgres://db/shop", OTHER_LIBRARY),
+            ("postgres://host.docker.internal/shop", OTHER_LIBRARY),
+            ("postgres://db.invalid/shop", ONLY_SQLX),
+            ("postgres://db.invalid/shop", WITH_TLS),
+            ("mysql://db.invalid/shop", OTHER_LIBRARY),
+            ("postgres://db.invalid/shop?sslmode=disable", OTHER_LIBRARY),
+            ("postgres://db.invalid/shop?sslmode=require&sslmode=verify-full", WITH_TLS),
+            ("postgres://db.invalid/shop?sslmode=require&sslmode=require", WITH_TLS),
+            ("postgres://db.invalid/shop?password=sslmode%3D", WITH_TLS),
+            ("postgres:///shop?host=/run/postgresql&application_name=a;sslmode=require", OTHER_LIBRARY),
+            ("postgres://%2Frun%2Fpostgresql/shop?sslrootcert=a", OTHER_LIBRARY),
+            ("mysql://db.invalid/shop?socket=/run/mysqld.sock&ssl-cert=a", ONLY_SQLX),
+        ] {
+            assert_eq!(refusal(url, build), None, "{url}");
+        }
     }
 }
 
