@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tokio::{sync::mpsc, time::sleep};
-use zklock::{Error, Health, Locks, LostReason, TestClock, zk_lock};
+use tokio::{sync::mpsc, task::JoinHandle, time::sleep};
+use zklock::{Error, Guard, Health, Locks, LostReason, TestClock, zk_lock};
 use zklock_fixtures::{Outcome, candidate, in_time, on_clock};
 
 const MINUTE: Duration = Duration::from_mins(1);
@@ -71,6 +71,50 @@ async fn a_running_job_still_calls_other_jobs_during_the_shutdown() -> Outcome {
     for expected in [Some(0), Some(1), Some(2), None] {
         assert_eq!(in_time(billed.recv()).await, expected);
     }
+    Ok(())
+}
+
+/// Starts a job whose spawned tasks lock one account each, for a minute.
+async fn spawning_job(locks: &Locks) -> JoinHandle<Result<(), Error>> {
+    let job = locks.mutex("/jobs/spawning").timeout(60 * MINUTE).once_per(24 * 60 * MINUTE);
+    let locks = locks.clone();
+    let body = async move |_: &Guard| {
+        for account in 0..3 {
+            let lock = locks.mutex(format!("/accounts/{account}")).timeout(None);
+            tokio::spawn(async { lock.acquire().await?.run(sleep(MINUTE)).await }).await.unwrap()?;
+        }
+        Ok::<_, Error>(())
+    };
+
+    let job = tokio::spawn(async { job.run(body).await.map(drop) });
+    sleep(MINUTE / 2).await;
+    job
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_refuses_calls_only_after_the_running_jobs() -> Outcome {
+    let locks = on_clock(&TestClock::new()).await?;
+    let guard = locks.mutex("/slow").timeout(None).acquire().await?;
+    let job = spawning_job(&locks).await;
+
+    let (is_clean, ()) = tokio::join!(locks.shutdown(5 * MINUTE), async {
+        job.await.unwrap().unwrap();
+        assert!(matches!(locks.mutex("/late").acquire().await, Err(Error::Closed { .. })));
+        drop(guard);
+    });
+    assert!(is_clean);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_that_exceeds_the_limit_is_told_of_the_shutdown() -> Outcome {
+    let locks = on_clock(&TestClock::new()).await?;
+    let job = spawning_job(&locks).await;
+
+    assert!(!locks.shutdown(MINUTE).await);
+    let error = job.await?.unwrap_err();
+    assert!(matches!(error, Error::Lost { reason: LostReason::Closed, .. }), "{error}");
+    assert!(error.to_string().contains("the limit for the shutdown"), "{error}");
     Ok(())
 }
 

@@ -20,14 +20,14 @@ use crate::{
 pub struct JobRun {
     call: Call,
     record: Arc<RunRecord>,
-    /// Makes `shutdown` wait for the outcome even if the lock has ended.
+    /// Makes `shutdown` admit calls and wait until the outcome is stored, even if the lock has ended.
     _shutdown_delay: Arc<()>,
 }
 
 impl JobRun {
     pub(super) fn new(guard: Guard, record: RunRecord) -> Self {
         Self {
-            _shutdown_delay: guard.locks().delay_shutdown(),
+            _shutdown_delay: guard.locks().keep_open(),
             call: Call::new(guard, false),
             record: record.into(),
         }
