@@ -29,11 +29,10 @@ use axum::{
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use tokio::{
     net::TcpListener,
-    sync::oneshot,
     time::{sleep, timeout},
 };
 use zklock::{
-    Error, Locks, MetricsObserver,
+    Error, Health, Locks, MetricsObserver,
     sqlx::{self, PgConnection, postgres::PgPoolOptions},
     zk_lock,
 };
@@ -48,7 +47,7 @@ async fn main() -> anyhow::Result<()> {
 }
 
 /// Runs the service until the future of `until_stopped` completes, and then shuts it down.
-pub(crate) async fn serve<F: Future<Output = ()>>(
+pub(crate) async fn serve<F: Future<Output = ()> + Send + 'static>(
     url: &str,
     listener: TcpListener,
     until_stopped: impl FnOnce(&Locks) -> std::io::Result<F>,
@@ -56,48 +55,25 @@ pub(crate) async fn serve<F: Future<Output = ()>>(
     // The recorder must be installed before the observer is created.
     let metrics = install_recorder()?;
 
-    // Neither step waits for the database. The short limits keep requests from piling up while the
-    // database is overloaded or down, and `max_calls` allows four open calls for each connection.
-    let pool = PgPoolOptions::new()
-        .max_connections(20)
-        .acquire_timeout(Duration::from_secs(2))
-        .idle_timeout(Duration::from_mins(1))
-        .connect_lazy(url)?;
-    let locks = Locks::database(pool.clone())
-        .default_wait(Duration::from_secs(3))
-        .default_timeout(Duration::from_secs(10))
-        .max_calls(80)
-        .outage_wait(Duration::from_secs(1))
-        .observer(MetricsObserver::new())
-        .connect_lazy()?;
+    // Neither step waits for the database.
+    let pool = PgPoolOptions::new().idle_timeout(Duration::from_mins(1)).connect_lazy(url)?;
+    let locks = Locks::database(pool.clone()).observer(MetricsObserver::new()).connect_lazy()?;
     let stop = until_stopped(&locks)?;
 
     let service = Service { locks: locks.clone(), is_migrated: Arc::default() };
-    let migration = tokio::spawn(service.clone().migrate());
+    tokio::spawn(service.clone().migrate());
     let router = Router::new()
         .route("/accounts/{account}/deposits", post(deposit))
         .route("/accounts/{account}/payments", post(pay))
         .route("/ready", get(async |service: State<Service>| service.check_ready()))
         .route("/metrics", get(async move || metrics.render()))
         .with_state(service);
-    let (drain, draining) = oneshot::channel::<()>();
-    let server = axum::serve(listener, router).with_graceful_shutdown(async move { drop(draining.await) });
-    let server = tokio::spawn(server.into_future());
 
-    stop.await;
-    migration.abort();
-
-    // The limits below must add up to less than the time after which the process is killed, which is
-    // 30 s by default on Kubernetes.
-    // 1. Accept no more requests, and finish the running ones. They may still need to take locks.
-    drop(drain);
-    if timeout(Duration::from_secs(15), server).await.is_err() {
-        tracing::warn!("some requests are still running");
-    }
-    // 2. Wait for the remaining locked calls, and roll back those that take too long.
-    locks.shutdown(Duration::from_secs(5)).await;
-    // 3. Close the pool last, because the calls and their rollbacks use it.
-    pool.close().await;
+    // The limit must end well before the process is killed, which Kubernetes does after 30 s by default.
+    let server = axum::serve(listener, router).with_graceful_shutdown(stop);
+    locks.shutdown_after(server, Duration::from_secs(20)).await?;
+    // A request that hangs outside a locked call may still have a connection.
+    timeout(Duration::from_secs(1), pool.close()).await.ok();
     Ok(())
 }
 
@@ -127,6 +103,9 @@ impl Service {
     /// it lets zklock create its own tables. `docs/operating/migrations.md` shows the alternative.
     async fn migrate(self) {
         while let Err(error) = self.create_accounts().await {
+            if self.locks.health() == Health::ShuttingDown || self.locks.is_closed() {
+                return;
+            }
             tracing::warn!(%error, "the migration failed, and will be tried again");
             sleep(Duration::from_secs(1)).await;
         }

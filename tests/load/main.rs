@@ -14,7 +14,7 @@ mod holding_back;
 mod hosted;
 #[path = "../common/long_lists.rs"]
 mod long_lists;
-mod overloaded_pool;
+mod overload;
 mod plain_locks;
 #[path = "../common/process.rs"]
 mod process;

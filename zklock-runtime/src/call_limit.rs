@@ -27,7 +27,7 @@ const MOST_HOLDERS: usize = 1000;
 
 #[derive(Debug)]
 pub(crate) struct CallLimit {
-    max_calls: usize,
+    pub(crate) max_calls: usize,
     open: Mutex<OpenCalls>,
 }
 

@@ -16,6 +16,7 @@ mod typed;
 
 mod api;
 mod background;
+mod backlog;
 mod backoff;
 mod boxed;
 mod call;

@@ -68,7 +68,7 @@ struct Args {
     search: bool,
 
     /// Limits the stores `instances-..`, `arrivals-..` and `overloaded-..` to the rows whose names contain this text.
-    /// The name of an overloaded row ends as in `, pool 32`. The option can be repeated.
+    /// The option can be repeated.
     #[arg(long)]
     row: Vec<String>,
 

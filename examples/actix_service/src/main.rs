@@ -34,20 +34,11 @@ async fn main() -> anyhow::Result<()> {
     // In production, add a writer that never blocks. See docs/operating/monitoring.md#logging-must-not-block.
     tracing_subscriber::fmt().init();
 
-    let pool = PgPoolOptions::new()
-        .max_connections(20)
-        .acquire_timeout(Duration::from_secs(2))
-        .idle_timeout(Duration::from_mins(1))
-        .connect(&env::var("DATABASE_URL")?)
-        .await?;
+    let pool =
+        PgPoolOptions::new().idle_timeout(Duration::from_mins(1)).connect(&env::var("DATABASE_URL")?).await?;
     sqlx::raw_sql(TABLES).execute(&pool).await?;
 
-    let locks = Locks::database(pool.clone())
-        .default_wait(Duration::from_secs(3))
-        .default_timeout(Duration::from_secs(10))
-        .max_calls(80)
-        .outage_wait(Duration::from_secs(1))
-        .await?;
+    let locks = Locks::database(pool.clone()).await?;
     locks.install();
     // actix-web listens for signals itself. This starts the limit of the shutdown, and stops new jobs and terms.
     drop(locks.drain_on_signal()?);

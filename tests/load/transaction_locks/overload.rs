@@ -11,7 +11,7 @@ use super::{
 };
 
 /// Returns the time at which the body's `timeout` ends.
-#[zk_lock(path = "/accounts/{id}", timeout = timeout, locks = payer.locks, transactional)]
+#[zk_lock(path = "/accounts/{id}", timeout = timeout, wait = timeout, locks = payer.locks, transactional)]
 async fn deadline(
     payer: &Payer,
     id: u32,
@@ -40,7 +40,7 @@ async fn g06_the_wait_for_a_connection_does_not_use_up_the_timeout() -> Outcome 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn g13_each_call_waits_for_a_full_pool_until_its_own_timeout() -> Outcome {
+async fn g13_each_call_waits_for_a_full_pool_until_its_own_limit() -> Outcome {
     let (url, _server) = create().await?;
     let payer = Payer::open(&url, "service", 1).await?;
     let _only_connection = payer.pool.acquire().await?;

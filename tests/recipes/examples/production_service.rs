@@ -40,7 +40,13 @@ async fn the_service_starts_before_its_database_and_finishes_its_requests_at_shu
         finishes_a_running_request(service, &pool, stop).await;
     };
     let proxied = proxy.url(&url);
-    let server = example::serve(&proxied, listener, |_| Ok(async { stopped.await.unwrap() }));
+    let server = example::serve(&proxied, listener, |locks| {
+        let locks = locks.clone();
+        Ok(async move {
+            stopped.await.unwrap();
+            locks.drain();
+        })
+    });
     let (outcome, ()) =
         tokio::time::timeout(2 * PATIENCE, async { tokio::join!(server, client) }).await.unwrap();
     outcome.unwrap();
@@ -112,7 +118,7 @@ async fn finishes_a_running_request(service: SocketAddr, pool: &PgPool, stop: on
 }
 
 /// Sends a request for account 7. Like a real client, it repeats the request if one of the service's
-/// short waits has run out, which can happen on a busy machine.
+/// limits has run out, which can happen on a busy machine.
 async fn book(service: SocketAddr, request: &str, key: &str) -> Response {
     loop {
         let response = send(service, &format!("POST /accounts/7/{request}"), key).await;

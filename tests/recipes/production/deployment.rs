@@ -1,6 +1,6 @@
 //! Two instances of the page's service, and a client that follows the page's rule for repeats.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
 use axum::{
     Json, Router,
@@ -11,7 +11,6 @@ use sqlx::{PgPool, PgTransaction};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
-    sync::Notify,
     time::{sleep, timeout},
 };
 use zklock::Locks;
@@ -77,8 +76,7 @@ impl Deployment {
 pub(crate) struct Instance {
     pub(crate) address: SocketAddr,
     pub(crate) pool: PgPool,
-    /// Stands for SIGTERM.
-    pub(crate) stop: Arc<Notify>,
+    pub(crate) locks: Locks,
 }
 
 impl Instance {
@@ -88,9 +86,8 @@ impl Instance {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
 
-        let stop = Arc::new(Notify::new());
-        tokio::spawn(recipe::serve(listener, app, pool.clone(), locks, stop.clone().notified_owned()));
-        Ok(Self { address, pool, stop })
+        tokio::spawn(recipe::serve(listener, app, pool.clone(), locks.clone()));
+        Ok(Self { address, pool, locks })
     }
 
     /// Repeats a request for as long as its response has `Retry-After`.

@@ -3,10 +3,14 @@
 mod deployment;
 mod recipe;
 
+use std::time::Duration;
+
 use futures_util::future::try_join_all;
+use sqlx::{PgConnection, postgres::PgPoolOptions};
 use tokio::net::TcpStream;
-use zklock_fixtures::{Outcome, soon, until};
-use zklock_testkit::Shutdown;
+use zklock::Locks;
+use zklock_fixtures::{Outcome, PATIENCE, alone, empty, soon, until};
+use zklock_testkit::{Direction, Proxy, Shutdown};
 
 use self::deployment::Deployment;
 
@@ -24,35 +28,32 @@ fn the_page_shows_the_tested_code() {
     assert_eq!(shown.join("\n"), code.replace("pub(crate) ", ""));
 }
 
-#[test]
-fn the_tutorial_and_the_example_services_have_the_settings_of_the_page() {
-    let programs = [
-        ("the tutorial", include_str!("../../../docs/start/tutorial.md")),
-        ("production_service", include_str!("../../../examples/production_service.rs")),
-        ("actix_service", include_str!("../../../examples/actix_service/src/main.rs")),
-    ];
-    let settings = [
-        ".max_connections(",
-        ".acquire_timeout(",
-        ".idle_timeout(",
-        ".default_wait(",
-        ".default_timeout(",
-        ".max_calls(",
-        ".outage_wait(",
-        "keep = ",
-        "retry = ",
-    ];
+/// A proxy that no longer passes anything stands for a NAT gateway that has dropped the idle connections.
+#[tokio::test]
+async fn idle_timeout_spares_a_call_the_connection_that_a_gateway_has_dropped() -> Outcome {
+    let (url, _owner) = empty::postgres().await?;
+    for idle_timeout in [None, Some(Duration::from_millis(100))] {
+        let gateway = Proxy::start(&url).await?;
+        let pool = PgPoolOptions::new().idle_timeout(idle_timeout).connect(&gateway.url(&url)).await?;
+        let locks = Locks::builder("memory:").pool(pool.clone()).await?;
+        let rest = if idle_timeout.is_some() { 0 } else { 1 };
+        until("a quiet pool", async || pool.size() == rest && pool.num_idle() == rest as usize).await?;
 
-    for setting in settings {
-        let line = PAGE[PAGE.find(setting).unwrap()..].lines().next().unwrap();
-        for (name, program) in programs {
-            assert!(program.contains(line), "{name} lacks `{line}`");
-        }
+        gateway.black_hole(Direction::Both);
+        pool.set_connect_options(url.parse()?);
+        let lock = locks.mutex("/a").timeout(if rest == 0 { PATIENCE } else { Duration::from_millis(300) });
+        let result = lock.transaction(async |_: &mut PgConnection| Ok::<_, zklock::Error>(())).await;
+        assert_eq!(result.is_ok(), idle_timeout.is_some(), "{result:?}");
     }
+    Ok(())
 }
 
 #[tokio::test]
 async fn two_instances_keep_exact_sums_through_bad_requests_a_flood_a_restart_and_a_stop() -> Outcome {
+    // The service installs handlers for signals.
+    if !alone() {
+        return Ok(());
+    }
     let deployment = Deployment::open().await?;
 
     declines_bad_requests(&deployment).await?;
@@ -85,7 +86,7 @@ async fn declines_bad_requests(deployment: &Deployment) -> Outcome {
     Ok(())
 }
 
-/// Sends each instance more requests than `max_calls` admits for one path. Both get the same keys.
+/// Sends each instance many requests for one path. Both get the same keys.
 async fn pays_each_request_of_a_flood_once(deployment: &Deployment) -> Outcome {
     let clients = (0..60).map(async |number| {
         let request = format!("/flood-{number}/1/2/1");
@@ -119,7 +120,7 @@ async fn finishes_a_running_request(deployment: &Deployment) -> Outcome {
     let blocker = deployment.block_deposits().await?;
     let stop = async {
         deployment.until_a_deposit_waits().await?;
-        deployment.second.stop.notify_one();
+        deployment.second.locks.drain();
         let is_closed = async || TcpStream::connect(deployment.second.address).await.is_err();
         until("the listener to close", is_closed).await?;
         Ok(blocker.rollback().await?)

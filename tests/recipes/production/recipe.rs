@@ -3,28 +3,17 @@
 use std::time::Duration;
 
 use axum::{
+    Router,
     http::{StatusCode, header::RETRY_AFTER},
     response::{IntoResponse, Response},
 };
 use sqlx::{PgConnection, PgPool, postgres::PgPoolOptions};
+use tokio::{net::TcpListener, time::timeout};
 use zklock::{Locks, zk_lock};
 
 pub(crate) async fn connect(url: &str) -> anyhow::Result<(PgPool, Locks)> {
-    let pool = PgPoolOptions::new()
-        .max_connections(20)
-        .acquire_timeout(Duration::from_secs(2))
-        .idle_timeout(Duration::from_mins(1))
-        .connect(url)
-        .await?;
-
-    let locks = Locks::database(pool.clone())
-        .default_wait(Duration::from_secs(3))
-        .default_timeout(Duration::from_secs(10))
-        .max_calls(80)
-        .outage_wait(Duration::from_secs(1))
-        .migrate(false)
-        .await?;
-
+    let pool = PgPoolOptions::new().idle_timeout(Duration::from_mins(1)).connect(url).await?;
+    let locks = Locks::database(pool.clone()).await?;
     Ok((pool, locks))
 }
 
@@ -87,26 +76,14 @@ impl IntoResponse for PaymentError {
 }
 
 pub(crate) async fn serve(
-    listener: tokio::net::TcpListener,
-    app: axum::Router,
+    listener: TcpListener,
+    app: Router,
     pool: PgPool,
     locks: Locks,
-    stop: impl Future<Output = ()>,
-) {
-    let (drain, draining) = tokio::sync::oneshot::channel::<()>();
-    let server = axum::serve(listener, app).with_graceful_shutdown(async { drop(draining.await) });
-    let server = tokio::spawn(server.into_future());
-    stop.await;
-
-    // 1. Accept no more requests, and finish the running ones, which may still need locks.
-    drop(drain);
-    if tokio::time::timeout(Duration::from_secs(15), server).await.is_err() {
-        tracing::warn!("some requests are still running");
-    }
-
-    // 2. Wait for the remaining calls, and roll back those that take too long.
-    locks.shutdown(Duration::from_secs(5)).await;
-
-    // 3. Close the pool last, because the rollbacks use it.
-    pool.close().await;
+) -> anyhow::Result<()> {
+    let server = axum::serve(listener, app).with_graceful_shutdown(locks.drain_on_signal()?);
+    locks.shutdown_after(server, Duration::from_secs(20)).await?;
+    // A request that hangs outside a locked call may still have a connection.
+    timeout(Duration::from_secs(1), pool.close()).await.ok();
+    Ok(())
 }

@@ -39,21 +39,3 @@ async fn each_refusal_is_counted_and_one_a_minute_is_logged() {
     assert_refused(locks.mutex("/b").acquire().await);
     assert_eq!(log::count(&["max_calls"]), 2);
 }
-
-#[tokio::test]
-async fn an_overloaded_pool_names_the_cure_once() {
-    if !alone() {
-        return;
-    }
-    log::start();
-    let (url, _owner) = empty::postgres().await.unwrap();
-    let pool = PgPoolOptions::new().max_connections(1).connect(&url).await.unwrap();
-    let locks = Locks::builder("memory:").pool(pool.clone()).await.unwrap();
-    let _only_connection = pool.acquire().await.unwrap();
-
-    for _ in 0..3 {
-        let lock = locks.mutex("/a").timeout(Duration::from_millis(200));
-        lock.transaction(async |_: &mut PgConnection| Ok::<_, Error>(())).await.unwrap_err();
-    }
-    assert_eq!(log::count(&["`acquire_timeout`", "`max_calls`"]), 1);
-}

@@ -68,7 +68,7 @@ impl Error {
     /// Returns the status, and logs a server error, whose cause the client does not get to see.
     fn report(&self) -> StatusCode {
         let status = StatusCode::from_u16(self.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        // `max_calls` logs its own warning, once a minute instead of once for each request of a flood.
+        // A refusal logs its own warning, once a minute instead of once for each request of a flood.
         if status.is_server_error() && !matches!(self, Self::Overloaded { .. }) {
             log!(warn: kind = self.kind(), error = %self, status = status.as_u16(), "a request failed");
         }

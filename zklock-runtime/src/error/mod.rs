@@ -399,12 +399,18 @@ pub enum Error {
         #[doc(hidden)]
         outcome: ErrorFacts,
     },
-    /// [`max_calls`](crate::LocksBuilder::max_calls) refused the call, which did not ask for its lock.
+    /// The call was refused, and did not ask for its lock.
+    ///
+    /// zklock refuses a new call if at least 100 calls of this `Locks` wait for the same lock or the same pool, and
+    /// that queue has been moving too slowly to serve the call within its `wait`. It never refuses a job or an inner
+    /// call. A call also gets this error if it exceeds [`max_calls`](crate::LocksBuilder::max_calls), or if earlier
+    /// calls have kept its pool busy for its whole `wait`.
     #[non_exhaustive]
     Overloaded {
         /// The requested path. For a list, this is a path that has too many open calls, or the first one.
         path: LockPath,
-        /// The limit on all open calls, of which one path gets at most half, rounded up.
+        /// The limit on all open calls, of which one path gets at most half, rounded up. This is `usize::MAX` if the
+        /// `Locks` has no limit.
         max_calls: usize,
         #[doc(hidden)]
         outcome: ErrorFacts,

@@ -18,39 +18,17 @@ use crate::{
     report::{print_header, print_row},
 };
 
-const COLUMNS: [&str; 10] = [
-    "calls",
-    "pool",
-    "`max_calls`",
-    "calm, commits/s",
-    "load × 5",
-    "MB",
-    "load × 50",
-    "MB",
-    "beside a crowded key",
-    "new connections",
-];
+const COLUMNS: [&str; 7] =
+    ["calls", "calm, commits/s", "load × 5", "MB", "load × 50", "MB", "refused after a stall, %"];
 
-/// The name of a row, the service's argument for it, and whether the locks are on ZooKeeper.
-type Calls = (&'static str, &'static str, bool);
-
-const BY_HAND: Calls = ("by hand", "by-hand", false);
-const IN_DATABASE: Calls = ("locks in the database", "plain", false);
-const IN_DATABASE_ONCE: Calls = ("the same with `retry` and `once`", "retry-and-once", false);
-const ON_ZOOKEEPER: Calls = ("locks on ZooKeeper", "plain", true);
-const ON_ZOOKEEPER_ONCE: Calls = ("the same with `retry` and `once`", "retry-and-once", true);
-
-/// The calls, the size of the pool, and `max_calls`.
-const ROWS: [(Calls, &str, Option<&str>); 9] = [
-    (BY_HAND, "4", None),
-    (IN_DATABASE, "4", None),
-    (IN_DATABASE_ONCE, "4", Some("16")),
-    (BY_HAND, "32", None),
-    (IN_DATABASE, "32", None),
-    (IN_DATABASE, "32", Some("128")),
-    (IN_DATABASE_ONCE, "32", Some("128")),
-    (ON_ZOOKEEPER, "32", Some("128")),
-    (ON_ZOOKEEPER_ONCE, "32", Some("128")),
+/// The name of a row, the service's arguments for it, and whether the locks are on ZooKeeper.
+const ROWS: [(&str, &[&str], bool); 6] = [
+    ("by hand", &["by-hand"], false),
+    ("locks in the database", &["plain"], false),
+    ("in the database, one key", &["plain", "--one-key"], false),
+    ("in the database, `max_calls(128)`", &["plain", "--max-calls=128"], false),
+    ("ZooKeeper, `retry` and `once`", &["retry-and-once"], true),
+    ("ZooKeeper, one key", &["retry-and-once", "--one-key"], true),
 ];
 
 pub(crate) async fn postgres(selected: &Rows, summary: &mut Summary) -> anyhow::Result<()> {
@@ -81,8 +59,8 @@ async fn measure<S>(
     print_header(&format!("Overload on {database}"), &COLUMNS);
 
     let mut rows = Vec::new();
-    for ((name, way, is_on_zookeeper), connections, max_calls) in ROWS {
-        if !selected.includes(&format!("{name}, pool {connections}")) {
+    for (name, arguments, is_on_zookeeper) in ROWS {
+        if !selected.includes(name) {
             rows.push(Vec::new());
             continue;
         }
@@ -90,20 +68,19 @@ async fn measure<S>(
         let (url, port, _server) = start().await?;
         let url = delay::proxied(&url, port)?;
         let mut service = Command::new(std::env::current_exe()?);
-        service.args(["service", way, connections, &url]).kill_on_drop(true).stdout(Stdio::piped());
-        service.args(max_calls.map(|limit| format!("--max-calls={limit}")));
+        service.arg("service").args(arguments).arg(&url).kill_on_drop(true).stdout(Stdio::piped());
         // anyhow would otherwise capture a backtrace for each rejected call.
         service.env("RUST_LIB_BACKTRACE", "0");
         if is_on_zookeeper {
             service.arg(zookeeper.chroot("bench").await?.url());
         }
         let output = service.spawn()?.wait_with_output().await?;
-        ensure!(output.status.success(), "the service `{way}` with {connections} connections failed");
+        ensure!(output.status.success(), "the service of the row \"{name}\" failed");
 
         let cells: Vec<_> = String::from_utf8(output.stdout)?.lines().map(str::to_owned).collect();
         print_row(name, &cells);
-        let [_, _, _, times_5, _, times_50, megabytes, _, _] = &cells[..] else {
-            bail!("the service `{way}` did not print a cell for each column");
+        let [_, times_5, _, times_50, megabytes, _] = &cells[..] else {
+            bail!("the service of the row \"{name}\" did not print a cell for each column");
         };
         rows.push([times_5, times_50, megabytes].map(String::clone).to_vec());
     }
@@ -133,15 +110,13 @@ impl Summary {
             return;
         }
 
-        let mut columns = vec!["calls", "pool", "`max_calls`"];
+        let mut columns = vec!["calls"];
         columns.extend(self.columns.iter().map(String::as_str));
         print_header("Overload: the commits relative to the calm rate", &columns);
 
         let measured = ROWS.into_iter().zip(self.rows).filter(|(_, figures)| !figures.is_empty());
-        for (((name, ..), connections, max_calls), figures) in measured {
-            let mut cells = vec![connections.to_owned(), max_calls.unwrap_or("none").to_owned()];
-            cells.extend(figures);
-            print_row(name, &cells);
+        for ((name, ..), figures) in measured {
+            print_row(name, &figures);
         }
     }
 }

@@ -1,8 +1,11 @@
-//! One service with the pool that the checklist recommends, and the load that it gets.
+//! One service with 32 connections and otherwise default settings, and the load that it gets.
 //!
-//! Each call locks a new path, inserts a row and sleeps, and the baseline does the same without a lock. The calm
-//! rate is measured with as many open calls as the pool has connections. Calls then start at a multiple of that
-//! rate, however many are open. The benchmark fails if the rows contradict the calls' results.
+//! Each call locks a new path, or one shared path, inserts a row and sleeps. The baseline does the same without a lock.
+//! The calm rate is measured with as many open calls as the pool has connections, or with one on a shared path. Calls
+//! then start at a multiple of that rate, however many are open. The greater load lasts for longer than `wait`.
+//!
+//! Before those loads, the service runs at 0.8 of its calm rate, and all bodies stall for three seconds. The benchmark
+//! fails if the rows contradict the calls' results.
 
 use std::{
     sync::atomic::{AtomicU32, Ordering::Relaxed},
@@ -11,9 +14,9 @@ use std::{
 
 use anyhow::ensure;
 use clap::{Args, ValueEnum};
-use tokio::{task::JoinSet, time::sleep};
+use tokio::{sync::RwLock, task::JoinSet, time::sleep};
 use zklock::{
-    Locks,
+    Error, Locks,
     sqlx::{self, Pool, pool::PoolOptions},
     zk_lock,
 };
@@ -21,28 +24,27 @@ use zklock::{
 use crate::report::number;
 
 const BODY: Duration = Duration::from_millis(100);
-const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(1);
-const WAIT: Duration = Duration::from_secs(3);
+const CONNECTIONS: u32 = 32;
 /// The time in which the queues fill, and whose commits do not count.
-const WARM_UP: Duration = Duration::from_secs(3);
-const MEASURED: Duration = Duration::from_secs(4);
+const WARM_UP: Duration = Duration::from_secs(2);
+const STALL: Duration = Duration::from_secs(3);
 
-const CROWDED_ACCOUNT: u32 = u32::MAX;
-
+/// A body ends only while no writer holds this lock.
+static STALLED: RwLock<()> = RwLock::const_new(());
 static NEXT_ORDER: AtomicU32 = AtomicU32::new(0);
 static COMMITS: AtomicU32 = AtomicU32::new(0);
 static UNKNOWN_OUTCOMES: AtomicU32 = AtomicU32::new(0);
-static OPENED_CONNECTIONS: AtomicU32 = AtomicU32::new(0);
 
 #[derive(Args)]
 pub(crate) struct Service {
     way: Way,
-    connections: u32,
     database: String,
     /// The lock store, if that is not the database.
     store: Option<String>,
     #[arg(long)]
     max_calls: Option<usize>,
+    #[arg(long)]
+    one_key: bool,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -59,6 +61,7 @@ macro_rules! measure_on {
         async fn body(order: u32, tx: &mut $connection) -> anyhow::Result<()> {
             sqlx::query($insert).bind(i64::from(order)).execute(tx).await?;
             sleep(BODY).await;
+            drop(STALLED.read().await);
             Ok(())
         }
         #[zk_lock(path = "/accounts/{account}", transactional)]
@@ -88,8 +91,6 @@ macro_rules! measure_on {
         let pool = $service.connect::<$database>().await?;
         sqlx::raw_sql("CREATE TABLE payments (id bigint NOT NULL)").execute(&pool).await?;
         $service.measure(|account, order| pay($service.way, pool.clone(), account, order)).await?;
-        // The server may still be busy with abandoned connections, so this pool has sqlx's long timeout.
-        let pool = Pool::<$database>::connect(&$service.database).await?;
         sqlx::query_scalar("SELECT count(*) FROM payments").fetch_one(&pool).await?
     }};
 }
@@ -108,16 +109,12 @@ impl Service {
     }
 
     async fn connect<DB: zklock::LockDatabase>(&self) -> anyhow::Result<Pool<DB>> {
-        let options = PoolOptions::new().max_connections(self.connections).after_connect(|_, _| {
-            OPENED_CONNECTIONS.fetch_add(1, Relaxed);
-            Box::pin(async { Ok(()) })
-        });
-        let pool = options.acquire_timeout(ACQUIRE_TIMEOUT).connect(&self.database).await?;
+        let pool = PoolOptions::new().max_connections(CONNECTIONS).connect(&self.database).await?;
         let builder = match &self.store {
             Some(store) => Locks::builder(store).pool(pool.clone()),
             None => Locks::database(pool.clone()),
         };
-        builder.default_wait(WAIT).max_calls(self.max_calls).await?.install();
+        builder.max_calls(self.max_calls).await?.install();
         Ok(pool)
     }
 
@@ -126,25 +123,24 @@ impl Service {
     where
         F: Future<Output = anyhow::Result<()>> + Send + 'static,
     {
-        let pay_new = |order| pay(order, order);
-        let calm = commit_rate(Load::Calm { open_calls: self.connections as usize }, pay_new).await?;
-        let opened = OPENED_CONNECTIONS.load(Relaxed);
-        let max_calls = self.max_calls.map_or("none".to_owned(), |limit| limit.to_string());
-        println!("{}\n{max_calls}\n{}", self.connections, number(calm));
+        let pay = |order| pay(if self.one_key { 0 } else { order }, order);
+        let open_calls = if self.one_key { 1 } else { CONNECTIONS as usize };
+        let calm = run(Load::Calm { open_calls }, 4, pay).await?.commit_rate;
+        println!("{}", number(calm));
 
         let load = |factor| Load::Fixed { per_second: calm * factor };
-        for factor in [5.0, 50.0] {
-            println!("{}", number(commit_rate(load(factor), pay_new).await? / calm));
+        let stall = async {
+            sleep(WARM_UP).await;
+            let _stalled = STALLED.write().await;
+            sleep(STALL).await;
+        };
+        let (stalled, ()) = tokio::join!(run(load(0.8), 6, pay), stall);
+
+        for (factor, seconds) in [(5.0, 12), (50.0, 34)] {
+            println!("{}", number(run(load(factor), seconds, pay).await?.commit_rate / calm));
             println!("{}", peak_megabytes().map_or("unknown".to_owned(), |peak| peak.to_string()));
         }
-
-        // Without a limit, the server would still be busy with the last load.
-        if self.max_calls.is_some() {
-            let crowd = commit_rate(load(50.0), |order| pay(CROWDED_ACCOUNT, order));
-            let (others, _) = tokio::try_join!(commit_rate(load(0.5), pay_new), crowd)?;
-            print!("{}", number(others / (calm * 0.5)));
-        }
-        println!("\n{}", OPENED_CONNECTIONS.load(Relaxed) - opened);
+        println!("{:.1}", 100.0 * stalled?.refused_share);
         Ok(())
     }
 }
@@ -157,43 +153,71 @@ enum Load {
     Fixed { per_second: f64 },
 }
 
-/// Returns the commits per second under `load`, after all calls have ended.
-async fn commit_rate<F>(load: Load, pay: impl Fn(u32) -> F) -> anyhow::Result<f64>
+/// What the calls have returned after the warm-up.
+struct Results {
+    commit_rate: f64,
+    refused_share: f64,
+}
+
+/// Applies `load` for the warm-up and some more `seconds`, and then cancels the open calls.
+async fn run<F>(load: Load, seconds: u64, pay: impl Fn(u32) -> F) -> anyhow::Result<Results>
 where
     F: Future<Output = anyhow::Result<()>> + Send + 'static,
 {
-    let (start, mut calls, mut started, mut measured) = (Instant::now(), JoinSet::new(), 0, 0);
-    while start.elapsed() < WARM_UP + MEASURED {
-        while let Some(counts) = calls.try_join_next() {
-            measured += u32::from(counts?);
+    let measured = Duration::from_secs(seconds);
+    let start = Instant::now();
+    let mut calls = JoinSet::new();
+    let (mut started, mut late_starts, mut commits, mut refusals) = (0, 0, 0, 0);
+
+    while start.elapsed() < WARM_UP + measured {
+        let counts = start.elapsed() >= WARM_UP;
+        while let Some(ending) = calls.try_join_next() {
+            let ending = ending?;
+            commits += u32::from(counts && ending == Ending::Committed);
+            refusals += u32::from(counts && ending == Ending::Refused);
         }
+
         let is_due = match load {
             Load::Calm { open_calls } => calls.len() < open_calls,
             Load::Fixed { per_second } => f64::from(started) < per_second * start.elapsed().as_secs_f64(),
         };
         if is_due {
             started += 1;
+            late_starts += u32::from(counts);
             let call = pay(NEXT_ORDER.fetch_add(1, Relaxed));
-            calls.spawn(async move {
-                record(call.await) && (WARM_UP..WARM_UP + MEASURED).contains(&start.elapsed())
-            });
+            calls.spawn(async move { record(call.await) });
         } else {
             sleep(Duration::from_millis(1)).await;
         }
     }
-    measured += calls.join_all().await.into_iter().map(u32::from).sum::<u32>();
-    Ok(f64::from(measured) / MEASURED.as_secs_f64())
+
+    // Each connection may be committing when its call is cancelled. The pause lets the cancelled calls roll back.
+    calls.shutdown().await;
+    UNKNOWN_OUTCOMES.fetch_add(CONNECTIONS, Relaxed);
+    sleep(Duration::from_secs(1)).await;
+    Ok(Results {
+        commit_rate: f64::from(commits) / measured.as_secs_f64(),
+        refused_share: f64::from(refusals) / f64::from(late_starts),
+    })
 }
 
-/// Counts the `result` of a call, and returns whether the call has succeeded.
-fn record(result: anyhow::Result<()>) -> bool {
+#[derive(PartialEq)]
+enum Ending {
+    Committed,
+    Refused,
+    Failed,
+}
+
+/// Counts the `result` of a call for the comparison with the stored rows.
+fn record(result: anyhow::Result<()>) -> Ending {
     let Err(error) = result else {
         COMMITS.fetch_add(1, Relaxed);
-        return true;
+        return Ending::Committed;
     };
-    let is_unknown = error.downcast_ref().is_some_and(zklock::Error::may_have_committed);
-    UNKNOWN_OUTCOMES.fetch_add(is_unknown.into(), Relaxed);
-    false
+
+    let error = error.downcast_ref::<Error>();
+    UNKNOWN_OUTCOMES.fetch_add(error.is_some_and(Error::may_have_committed).into(), Relaxed);
+    if matches!(error, Some(Error::Overloaded { .. })) { Ending::Refused } else { Ending::Failed }
 }
 
 /// Returns the largest resident memory that this process has had, which only Linux reports.

@@ -15,8 +15,8 @@ use zklock_fixtures::{
 use zklock_testkit::{Direction, Proxy};
 
 use super::{
-    Database, Shop,
-    orders::{write, write_briefly, write_impatiently},
+    Connection, Database, Shop,
+    orders::{write, write_impatiently},
 };
 
 #[tokio::test]
@@ -71,8 +71,10 @@ async fn g13_an_exhausted_pool_fails_the_call_and_releases_the_lock() -> Outcome
     let store = any_store().await?;
     let shop = Arc::new(Shop::open(&store, 1).await?);
     let only = shop.pool.acquire().await?;
-    // The call waits for a connection until its hold limit, because the pool's timeout is longer.
-    let result = soon("the limit", write_briefly(&shop, 1, Then::Return)).await;
+    // The call waits for a connection until its hold limit, because its `wait` is no longer than that.
+    let limit = Duration::from_secs(6);
+    let lock = shop.locks.mutex("/orders").wait(limit / 2).timeout(limit);
+    let result = soon("the limit", lock.transaction(async |_: &mut Connection| Ok::<_, Problem>(()))).await;
     assert!(matches!(result, Err(Problem::Lock(Error::Database { .. }))), "{result:?}");
     queued(&shop.locks, "/orders", 0).await?;
     // If the pool's timeout is shorter than the hold limit, the pool's timeout ends the call.

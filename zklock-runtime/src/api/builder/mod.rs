@@ -224,8 +224,8 @@ impl LocksBuilder {
         self
     }
 
-    /// Limits the number of calls that wait for a lock or hold one, so that a flooded service keeps its
-    /// throughput and its memory stays bounded. By default, there is no limit.
+    /// Limits the number of calls that wait for a lock or hold one, so that a flooded service answers quickly. By
+    /// default, there is no limit, and zklock refuses only the calls that could not get their turn within their `wait`.
     ///
     /// Each call takes one of `limit` permits. It is admitted if its path has fewer open calls than there are
     /// free permits, so one crowded path gets at most half of them, rounded up. One writer on each path needs
@@ -360,8 +360,8 @@ impl LocksBuilder {
     }
 
     /// Sets whether a `transactional` call that finds its lock taken first waits briefly inside the
-    /// database. The default is `true`. The setting applies only if the locks are stored in the
-    /// call's own PostgreSQL, MariaDB or MySQL database.
+    /// database, if that database stores the locks. The default is `true`. With any store, the setting also lets the
+    /// first waiters of a path queue for a full pool, so that they do not each wait for it under the lock.
     ///
     /// The brief wait lasts up to 50 ms, or 400 ms with `fair = false`, and uses at most half of the
     /// pool. With `false`, the call joins the queue table at once. A waiter then never occupies a

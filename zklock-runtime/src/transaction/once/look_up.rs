@@ -8,20 +8,16 @@
 use std::{sync::Arc, time::Duration};
 
 use sqlx::Pool;
-use tokio::{
-    runtime::Handle,
-    time::{sleep, timeout},
-};
+use tokio::{runtime::Handle, time::timeout};
 
 use super::{UNFINISHED, record::may_be_leftover};
 use crate::{
-    background::clock::Tick,
     observe::SharedSpan,
     transaction::{
         driver::{Database, records::Record},
         limits::RESTORE_TIMEOUT,
         once_key::Once,
-        pool::{state::PoolStates, tables::Needs},
+        pool::{self, state::PoolStates, tables::Needs},
     },
 };
 
@@ -38,21 +34,15 @@ pub(crate) async fn finished_record<DB: Database>(
     time_limit: Duration,
 ) -> Option<Record> {
     let state = states.of(&pool);
-    if !state.shortage.overload.admits_lookup(&pool) {
+    // Most calls of an overload have new keys, so their lookups would only take connections from the holders.
+    if state.calls.has_parked_calls() && !pool::has_room(&pool) {
         return None;
     }
 
     // The query runs as a task of its own. If it were cancelled with its caller, the connection
     // could return to the pool with an open transaction.
     let task = Handle::try_current().ok()?.spawn(SharedSpan::current().boxed(async move {
-        let asked = Tick::now();
-        let mut connection = state
-            .shortage
-            .overload
-            .acquire(&pool, None, CONNECTION_TIMEOUT, sleep(CONNECTION_TIMEOUT))
-            .await
-            .ok()?;
-        let is_slow = asked.elapsed() > CONNECTION_TIMEOUT.min(pool.options().get_acquire_timeout()) / 2;
+        let mut connection = timeout(CONNECTION_TIMEOUT, pool::acquire(&pool)).await.ok()?.ok()?;
 
         let read = async {
             let names =
@@ -60,7 +50,6 @@ pub(crate) async fn finished_record<DB: Database>(
             DB::read_committed(&mut connection, &names.once, &once).await
         };
         if let Ok(Ok(record)) = timeout(RESTORE_TIMEOUT, read).await {
-            state.shortage.overload.record_lookup(record.is_some(), is_slow);
             return record.filter(|record| !may_be_leftover(record, &once));
         }
 

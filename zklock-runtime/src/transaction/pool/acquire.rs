@@ -2,20 +2,18 @@
 //!
 //! The pool serves the oldest request first. If the wait for a connection counted against the body's
 //! `timeout`, an overloaded pool would give each connection to a call that has no time left, and
-//! nothing would commit. A call therefore waits for at most its `timeout`, which then starts again.
+//! nothing would commit. A call therefore waits for at most its `timeout`, which then starts again. If its `wait`
+//! allows more, the call gives its lock back in time, and waits without it.
 
 use std::{io, sync::Arc, time::Duration};
 
 use sqlx::{ConnectOptions, Pool, pool::PoolConnection};
-use tokio::sync::OnceCell;
+use tokio::{sync::OnceCell, time::sleep};
 
-use super::{
-    overload::{Missed, Overload},
-    request::{Checkout, has_room},
-};
+use super::request::{Checkout, Request, has_room};
 use crate::{
     background::clock::Tick,
-    boxed::outlined,
+    boxed::{boxed, outlined},
     error::{Cause, Error, LostReason},
     hold::Hold,
     sync::Mutex,
@@ -32,7 +30,6 @@ pub(crate) const NEGLIGIBLE_WAIT: Duration = Duration::from_millis(5);
 /// What is known about the failures of a pool to supply a connection.
 #[derive(Debug, Default)]
 pub(crate) struct Shortage {
-    pub(crate) overload: Overload,
     probe: Mutex<Option<Probe>>,
 }
 
@@ -55,37 +52,74 @@ impl Shortage {
         let asked = Tick::now();
         let timeout = hold.remaining();
 
-        let mut loss = None;
-        let lock_ended = async { loss = Some(limits::over(hold).await) };
-        let limit = timeout.unwrap_or(Duration::MAX);
-        let missed = match self.overload.acquire(pool, early, limit, lock_ended).await {
-            Ok(connection) if asked.elapsed() < NEGLIGIBLE_WAIT => return Ok(connection),
-            Ok(connection) => {
+        let (had_to_queue, checkout) = if let Some(early) = early {
+            (!has_room(pool), early)
+        } else {
+            let request = Request::new(pool);
+            (request.had_to_queue, boxed(request.connection()))
+        };
+
+        let (loss, error) = tokio::select! {
+            biased;
+            connected = checkout => match connected {
+                Ok(connection) if asked.elapsed() < NEGLIGIBLE_WAIT => return Ok(connection),
                 // The wait for the connection does not count against the lock's `timeout`.
-                let Err(reason) = hold.restart(timeout) else { return Ok(connection) };
-                loss = Some(reason);
-                Missed { error: None, had_to_queue: !has_room(pool) }
-            }
-            Err(missed) => missed,
+                Ok(connection) => match hold.restart(timeout) {
+                    Ok(()) => return Ok(connection),
+                    Err(reason) => (Some(reason), None),
+                },
+                Err(error) => (None, Some(error)),
+            },
+            reason = limits::over(hold) => (Some(reason), None),
         };
 
         if let Some(reason) = loss.filter(|reason| *reason != LostReason::Overrun) {
             return Err(hold.error(reason));
         }
-
-        let waited = asked.elapsed();
-        let source = match missed.error {
-            Some(error @ sqlx::Error::PoolTimedOut) => {
-                self.probe(pool).await.err().unwrap_or_else(|| Cause::new(error))
-            }
-            Some(error) => Cause::new(error),
-            None => self
-                .probe(pool)
-                .await
-                .err()
-                .unwrap_or_else(|| no_connection(pool, waited, missed.had_to_queue)),
-        };
+        let source = self.explain(pool, error, asked.elapsed(), had_to_queue).await;
         Err(Error::database(hold.path().clone(), source))
+    }
+
+    /// Completes shortly before the `timeout` of `hold`, if `pool` is then full although its database is reachable.
+    /// In an outage, the call should fail at its `timeout` instead of waiting on.
+    pub(crate) async fn stays_full<DB: Database>(&self, pool: &Pool<DB>, hold: &Hold) {
+        if let Some(remaining) = hold.remaining() {
+            sleep(remaining - remaining / 4).await;
+            if !has_room(pool) && boxed(self.probe(pool)).await.is_ok() {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// Waits for up to `limit` for a connection, for a call that has given its lock back.
+    pub(crate) async fn connection_within<DB: Database>(
+        &self,
+        pool: &Pool<DB>,
+        limit: Duration,
+    ) -> Result<PoolConnection<DB>, Cause> {
+        let error = match tokio::time::timeout(limit, Request::new(pool).connection()).await {
+            Ok(Ok(connection)) => return Ok(connection),
+            Ok(Err(error)) => Some(error),
+            Err(_) => None,
+        };
+        Err(self.explain(pool, error, limit, true).await)
+    }
+
+    /// Returns the reason why a request got no connection. `error` is `None` if the call has stopped waiting.
+    async fn explain<DB: Database>(
+        &self,
+        pool: &Pool<DB>,
+        error: Option<sqlx::Error>,
+        waited: Duration,
+        had_to_queue: bool,
+    ) -> Cause {
+        if matches!(error, None | Some(sqlx::Error::PoolTimedOut))
+            && let Err(unreachable) = self.probe(pool).await
+        {
+            return unreachable;
+        }
+        error.map_or_else(|| no_connection(pool, waited, had_to_queue), Cause::new)
     }
 
     /// Finds out whether the database accepts connections. The pool does not show that: while the

@@ -7,7 +7,6 @@ use std::{
 };
 
 use sqlx::Pool;
-use tokio::sync::Semaphore;
 
 use super::{
     once_names::OnceNames,
@@ -24,8 +23,6 @@ use crate::{store::Store, transaction::driver::Database};
 pub(crate) struct Databases {
     /// At most one `Pool<DB>` for each database type.
     pools: HashMap<TypeId, Arc<dyn Any + Send + Sync>>,
-    /// For each pool, one permit per connection that may wait for a lock inside the database.
-    waiters: HashMap<TypeId, Arc<Semaphore>>,
     /// The builder's `wait_in_database` option.
     waits_in_database: bool,
     /// The builder's `transaction_locks` option.
@@ -48,7 +45,6 @@ impl Default for Databases {
     fn default() -> Self {
         Self {
             pools: HashMap::new(),
-            waiters: HashMap::new(),
             waits_in_database: true,
             allows_transaction_locks: true,
             test_transaction: Vec::new(),
@@ -67,8 +63,6 @@ impl Default for Databases {
 impl Databases {
     /// Installs `pool`, replacing any earlier pool of the same database type.
     pub(crate) fn add<DB: Database>(&mut self, pool: Pool<DB>) {
-        let half = (pool.options().get_max_connections() / 2) as usize;
-        self.waiters.insert(TypeId::of::<DB>(), Arc::new(Semaphore::new(half.min(Semaphore::MAX_PERMITS))));
         self.pools.insert(TypeId::of::<DB>(), Arc::new(pool));
     }
 
@@ -134,10 +128,9 @@ impl Databases {
         self.pool::<DB>().is_some_and(|installed| pool_id(&installed) == pool_id(pool))
     }
 
-    /// Returns the semaphore that limits how many calls may occupy a connection while they wait for a
-    /// lock, or `None` if `wait_in_database` is off.
-    pub(crate) fn waiters<DB: Database>(&self) -> Option<Arc<Semaphore>> {
-        if self.waits_in_database { self.waiters.get(&TypeId::of::<DB>()).cloned() } else { None }
+    /// Returns whether calls may occupy a connection while they wait for a lock.
+    pub(crate) fn waits_in_database(&self) -> bool {
+        self.waits_in_database
     }
 
     pub(crate) fn pool<DB: Database>(&self) -> Option<Pool<DB>> {

@@ -7,13 +7,15 @@
 //! A second function with one `once` name is refused by `declared_names` when the program connects, or else by
 //! `once_names` when it is called. `once_tables` remembers where keys are stored.
 //!
-//! `acquire` takes the connection for a call's own transaction, which `early` may have requested before the grant.
+//! `call_queue` parks a call before its lock while the pool has no connection in sight. `acquire` then takes the
+//! connection for the call's own transaction, which `early` may have requested before the grant.
 //! `second_connection` and `maintenance` borrow connections for zklock's other statements. A `request` to the pool
-//! can be abandoned safely, and `overload` decides which requests use their turn in the pool's queue.
+//! can be abandoned safely.
 
 mod acquire;
 #[cfg(feature = "mysql")]
 mod availability;
+pub(crate) mod call_queue;
 pub(super) mod create_table;
 pub(super) mod databases;
 pub(super) mod declared_names;
@@ -25,7 +27,6 @@ mod lock_tables;
 pub(super) mod maintenance;
 mod once_names;
 pub(super) mod once_tables;
-mod overload;
 pub(super) mod owners;
 mod request;
 pub(super) mod run_to_completion;

@@ -12,7 +12,7 @@
 //! In sqlx-core 0.9.1, the queue is the semaphore in `PoolInner::acquire_permit`, and
 //! `PoolInner::acquire` owns the connection while it tests it.
 //! `rejected_and_cancelled_calls_leave_no_request_in_the_pool` in
-//! `tests/load/overloaded_pool.rs` tests this.
+//! `tests/load/overload/full_pool.rs` tests this.
 
 use std::{
     future::ready,
@@ -54,7 +54,7 @@ pub(crate) fn has_room<DB: Driver>(pool: &Pool<DB>) -> bool {
 /// A request that has been sent to a pool.
 pub(super) struct Request<DB: Driver> {
     future: Checkout<DB>,
-    /// This field is set until the caller has seen the request's turn. `future` is not polled meanwhile.
+    /// The waker of a queued request, whose `future` is not polled before its turn.
     turn: Option<Arc<Turn>>,
     /// Whether the request found all connections in use.
     pub(super) had_to_queue: bool,
@@ -75,7 +75,7 @@ impl<DB: Driver> Request<DB> {
         // If the task has used up its budget, Tokio would wake the request before it has joined the queue.
         let first_poll = pin!(unconstrained(&mut future)).poll(&mut Context::from_waker(&waker));
         if let Poll::Ready(result) = first_poll {
-            return Self::unqueued(boxed(ready(result)));
+            return Self { future: boxed(ready(result)), turn: None, had_to_queue: false };
         }
 
         let had_to_queue = !had_room || counts() == before;
@@ -83,23 +83,13 @@ impl<DB: Driver> Request<DB> {
         Self { future, turn: (had_to_queue && !DB::IN_PROCESS).then_some(turn), had_to_queue }
     }
 
-    /// Continues a request that has found room in the pool.
-    pub(super) fn unqueued(future: Checkout<DB>) -> Self {
-        Self { future, turn: None, had_to_queue: false }
-    }
-
-    /// Waits for the request's turn, and returns whether dropping the request would pass that turn on.
-    pub(super) async fn wait_for_turn(&mut self) -> bool {
-        if let Some(turn) = &self.turn {
-            turn.0.notified().await;
-        }
-        self.turn.take().is_some()
-    }
-
     /// Returns the connection. If this future is dropped after the turn, the request goes on for up to
     /// [`LINGER`], and returns the connection to the pool.
-    pub(super) async fn connection(mut self) -> sqlx::Result<PoolConnection<DB>> {
-        self.wait_for_turn().await;
+    pub(super) async fn connection(self) -> sqlx::Result<PoolConnection<DB>> {
+        if let Some(turn) = self.turn {
+            turn.0.notified().await;
+        }
+
         let mut future = self.future;
         let work = |mut reply: Sender<_>| async move {
             tokio::select! {

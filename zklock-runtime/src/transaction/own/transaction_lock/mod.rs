@@ -35,8 +35,7 @@ use crate::{
     transaction::{
         once_key::Once,
         pool::{
-            databases::Databases, has_room, idle_limit::IdleTime, run_to_completion::RunToCompletion,
-            state::PoolState,
+            databases::Databases, idle_limit::IdleTime, run_to_completion::RunToCompletion, state::PoolState,
         },
         spec::Isolation,
     },
@@ -117,10 +116,6 @@ impl TransactionLockRequest {
         if state.lacks_function() || paths.iter().count() > MAX_PATHS {
             return None;
         }
-        // An attempt waits only briefly for its connection, so it would fail.
-        if !has_room(&pool) && state.shortage.overload.is_overloaded() {
-            return None;
-        }
         if state.idle_limit.compare(needed_idle_time(options)) == IdleTime::TooShort {
             return None;
         }
@@ -134,7 +129,7 @@ impl TransactionLockRequest {
         }
 
         let (reservation, queued) = store.reserve(paths, request)?;
-        let waiters = databases.waiters::<DB>();
+        let waiters = databases.waits_in_database().then(|| state.calls.waiters.clone());
         // Leave half of a short `wait` for the queue, which can name the holder in `Error::Busy`.
         let brief = if options.kind == Kind::Unfair { UNFAIR_WAIT } else { FAIR_WAIT }.min(wait / 2);
         let until = if waiters.is_some() { now + brief } else { now };
