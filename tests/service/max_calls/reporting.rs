@@ -4,11 +4,8 @@ use std::time::Duration;
 
 use axum::response::IntoResponse;
 use metrics_exporter_prometheus::PrometheusBuilder;
-use zklock::{
-    Error, Locks, MetricsObserver, TestClock,
-    sqlx::{PgConnection, postgres::PgPoolOptions},
-};
-use zklock_fixtures::{alone, empty, log};
+use zklock::{MetricsObserver, TestClock};
+use zklock_fixtures::{alone, log};
 
 use super::{assert_refused, limited};
 

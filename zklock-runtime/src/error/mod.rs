@@ -403,7 +403,7 @@ pub enum Error {
     ///
     /// zklock refuses a new call if at least 100 calls of this `Locks` wait for the same lock or the same pool, and
     /// that queue has been moving too slowly to serve the call within its `wait`. It never refuses a job or an inner
-    /// call. A call also gets this error if it exceeds [`max_calls`](crate::LocksBuilder::max_calls), or if earlier
+    /// call, but a call in a spawned task is neither. A call also gets this error if it exceeds [`max_calls`](crate::LocksBuilder::max_calls), or if earlier
     /// calls have kept its pool busy for its whole `wait`.
     #[non_exhaustive]
     Overloaded {

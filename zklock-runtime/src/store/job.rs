@@ -86,7 +86,8 @@ pub(crate) struct Record {
     pub(crate) started: i64,
     pub(crate) attempt: u32,
     /// A random number below 1000. A call recognizes its own write by the stored value, and a
-    /// holder whose lock was broken can read the clock in the same millisecond as its successor.
+    /// holder whose lock was broken can read the clock in the same millisecond as its successor. A transactional
+    /// job stores a mark of its key instead.
     pub(crate) nonce: u32,
     pub(crate) outcome: JobOutcome,
 }

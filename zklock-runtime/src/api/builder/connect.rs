@@ -354,12 +354,9 @@ pub(crate) fn driver_address(url: &str) -> Result<String, Error> {
 /// Translates `url` for sqlx, unless its connections would have less TLS than it suggests.
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 fn with_expected_tls(url: &str) -> Result<String, String> {
-    use address::plain_text::{Build, weakened_tls};
-
     let translated = address::for_driver(url)?;
-    let build =
-        Build { has_tls: sqlx_core::net::tls::available(), has_other_library: sql::tls::HAS_OTHER_LIBRARY };
-    weakened_tls(url, &translated, build).map_or(Ok(translated), |reason| Err(reason.to_owned()))
+    let weakened = address::plain_text::weakened_tls(url, &translated, sqlx_core::net::tls::available());
+    weakened.map_or(Ok(translated), |reason| Err(reason.to_owned()))
 }
 
 /// Returns how long connecting to `url` may take, unless the builder sets another limit.

@@ -72,11 +72,14 @@ impl LockRequest {
         Ok(Granted { guard, slot, asked })
     }
 
-    /// Returns how long the call may stay parked. A call with a short `wait` is impatient with other holders, but it
-    /// may wait for a connection for as long as it could under its lock.
+    /// Returns how long the call may stay parked. A short `wait` of its own limits its patience with other holders, so
+    /// such a call may wait for a connection for as long as it could under its lock.
     pub(super) fn parking_limit(&self, queue: &CallQueue) -> Option<Duration> {
-        let under_lock = self.options.timeout.unwrap_or(Duration::MAX).min(queue.acquire_timeout);
-        self.options.wait.map(|wait| wait.max(under_lock))
+        let wait = self.options.wait?;
+        if self.written.wait_is_default && !self.is_try() {
+            return Some(wait);
+        }
+        Some(wait.max(self.options.timeout.unwrap_or(Duration::MAX).min(queue.acquire_timeout)))
     }
 
     /// Waits for the call's turn, and then moves `trace.asked` forward if too little is left of `wait`.
@@ -103,7 +106,10 @@ impl LockRequest {
             }
         }
 
-        if let Some(wait) = options.wait {
+        if until < limit.end(trace.asked) {
+            // The `timeout` of an enclosing call limits the wait, and the call gets its share of what is left of that.
+            trace.asked = locks.clock().now();
+        } else if let Some(wait) = options.wait {
             let parked = locks.clock().elapsed(trace.asked);
             trace.asked = trace.asked + parked.saturating_sub(wait.saturating_sub(MIN_LOCK_WAIT));
         }

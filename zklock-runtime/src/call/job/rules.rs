@@ -7,6 +7,13 @@ use crate::store::job::{JobOutcome, Record};
 /// The longest time by which a call may come before its period.
 const MAX_EARLY: i64 = 10_000;
 
+/// The nonces from this one on mark the runs of transactional jobs. Such a job needs no random nonce, because its key
+/// keeps two runs apart.
+const FIRST_MARK: u32 = 990;
+
+/// The mark of a transactional run whose key is no date. The lower marks repeat after nine days.
+const UNDATED_MARK: u32 = 999;
+
 /// The time between the starts of two scheduled attempts, if their period is long enough.
 const ATTEMPT_GAP: i64 = 300_000;
 
@@ -76,7 +83,9 @@ impl Rules {
         let counts = |last: &Record| last.started >= due && !self.is_in_future(last.started, reading);
         match reading.last.filter(counts) {
             Some(last) if last.outcome == JobOutcome::Succeeded => Decision::Succeeded,
-            Some(last) if last.attempt >= self.attempts => Decision::Exhausted(last),
+            Some(last) if last.attempt >= self.attempts || !self.may_repeat(last) => {
+                Decision::Exhausted(last)
+            }
             // A start never moves back with the clock, or its period would get new attempts.
             Some(last) => {
                 let highest = self.attempts - u32::from(self.kind == JobKind::Repeated);
@@ -87,6 +96,27 @@ impl Rules {
             }
             None => Decision::Start { started: reading.now.max(due), attempt: 1 },
         }
+    }
+
+    /// Returns the nonce for a run that starts at `started`.
+    pub(super) fn nonce(&self, started: i64, random: u32) -> u32 {
+        match self.kind {
+            JobKind::Plain => random % FIRST_MARK,
+            _ if self.periods.is_dated() => mark_of(self.periods.due_at(started).date),
+            _ => UNDATED_MARK,
+        }
+    }
+
+    /// Returns whether this job may follow `last`, an unfinished run that another version of the job may have started.
+    ///
+    /// A version without a transaction may have done half of the work, which no key covers. A version with an earlier
+    /// time of day may already work on the next date. This version would find its own key committed, and store a success
+    /// that ends the repeats of that date.
+    fn may_repeat(&self, last: Record) -> bool {
+        let follows_date = || last.nonce == mark_of(Date(self.periods.due_at(last.started).date.0 - 1));
+        self.kind == JobKind::Plain
+            || last.nonce == self.nonce(last.started, 0)
+            || self.periods.is_dated() && follows_date()
     }
 
     /// Returns when a schedule should call the job. It skips the periods that have started before `since`.
@@ -158,6 +188,11 @@ impl Rules {
     }
 }
 
+fn mark_of(date: Date) -> u32 {
+    let day = date.0.rem_euclid(i64::from(UNDATED_MARK - FIRST_MARK));
+    FIRST_MARK + u32::try_from(day).unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -184,7 +219,23 @@ mod tests {
     const REPEATED: Rules = Rules { periods: Periods::Fixed(DAY), attempts: 99, kind: JobKind::Repeated };
 
     fn record(started: i64, attempt: u32, outcome: JobOutcome) -> Record {
-        Record { started, attempt, nonce: 0, outcome }
+        Record { started, attempt, nonce: REPEATED.nonce(started, 0), outcome }
+    }
+
+    #[test]
+    fn g14_a_transactional_job_repeats_no_plain_run_and_no_run_of_a_later_date() {
+        let plain = Rules { kind: JobKind::Plain, ..REPEATED };
+        let due = 9 * DAY;
+        let repeats = |nonce, outcome| {
+            let last = Some(Record { nonce, ..record(due + 5, 1, outcome) });
+            matches!(REPEATED.decide(due, Reading { last, now: due + 9, delay: 0 }), Decision::Start { .. })
+        };
+
+        for outcome in [JobOutcome::Started, JobOutcome::Failed] {
+            assert!((0..2000).all(|random| !repeats(plain.nonce(due, random), outcome)));
+            let by_date = [due - DAY, due, due + DAY].map(|day| repeats(REPEATED.nonce(day, 0), outcome));
+            assert_eq!(by_date, [true, true, false]);
+        }
     }
 
     #[test]

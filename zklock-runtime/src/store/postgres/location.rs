@@ -275,6 +275,14 @@ impl Postgres {
         })
     }
 
+    /// Fails if the application's connections are probably encrypted, whereas zklock's own are not.
+    pub(super) fn check_encryption(&self, connection: &Connection) -> Result<(), Error> {
+        if connection.inventory.offers_tls && lacks_tls(&self.options.now()) {
+            return Err(Error::config(format!("cannot use {}: {UNENCRYPTED}", self.address())));
+        }
+        Ok(())
+    }
+
     /// Logs warnings about a database setup that works, but is probably a mistake.
     pub(super) async fn warn_about_setup(&self, connection: &Connection) {
         let Inventory { schema, other_schemas, .. } = &connection.inventory;
@@ -288,10 +296,6 @@ impl Postgres {
 
         if let Some(extension) = &connection.inventory.cluster_extension {
             warn_about_writers(&self.address(), extension);
-        }
-
-        if connection.inventory.offers_tls && lacks_tls(&self.options.now()) {
-            log!(warn: server = self.address(), "{UNENCRYPTED}");
         }
 
         if connection.place.is_empty()

@@ -151,6 +151,10 @@ impl Server for Postgres {
         if connection.inventory.is_standby {
             return Err(self.unavailable(asked.elapsed(), Cause::read_only("the server is a standby")));
         }
+        // A server that starts to offer TLS must not stop a running service.
+        if connecting.purpose == Purpose::Start {
+            self.check_encryption(&connection)?;
+        }
         self.may_be_retired.store(connection.inventory.is_read_only_by_default, Ordering::Relaxed);
 
         // A batch has two statements that can be slow. Give each 40 % of the request's time limit,

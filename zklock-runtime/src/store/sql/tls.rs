@@ -40,14 +40,15 @@ pub(crate) fn prepare_tls(options: &dyn Any) {
 }
 
 /// Whether the application may connect to PostgreSQL through another library than zklock's sqlx.
-pub(crate) const HAS_OTHER_LIBRARY: bool = cfg!(any(
+#[cfg(feature = "postgres")]
+const HAS_OTHER_LIBRARY: bool = cfg!(any(
     feature = "sqlx-0_8",
     feature = "diesel-2",
     feature = "diesel-async-0_9",
     feature = "tokio-postgres-0_7"
 ));
 
-/// Returns whether a connection with `options` would use TLS if only sqlx had been built with it, while the
+/// Returns whether a remote connection with `options` would use TLS if only sqlx had been built with it, while the
 /// application connects through another library. That library's TLS feature does not reach zklock's sqlx.
 #[cfg(feature = "postgres")]
 pub(crate) fn lacks_tls(options: &sqlx::postgres::PgConnectOptions) -> bool {
@@ -56,9 +57,15 @@ pub(crate) fn lacks_tls(options: &sqlx::postgres::PgConnectOptions) -> bool {
         && matches!(options.get_ssl_mode(), sqlx::postgres::PgSslMode::Prefer)
         && options.get_socket().is_none()
         && !options.get_host().starts_with('/')
+        && !is_loopback(options.get_host())
 }
 
-/// The warning for a connection that [`lacks_tls`], if its server offers TLS.
+pub(crate) fn is_loopback(host: &str) -> bool {
+    let ip = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
+    host.eq_ignore_ascii_case("localhost") || ip.is_ok_and(|ip| ip.to_canonical().is_loopback())
+}
+
+/// The reason to refuse a connection that [`lacks_tls`], if its server offers TLS.
 #[cfg(feature = "postgres")]
 pub(crate) const UNENCRYPTED: &str = "the database offers TLS, but zklock's own connections are not encrypted, \
     because the TLS feature of another database library does not apply to them; enable zklock's feature \

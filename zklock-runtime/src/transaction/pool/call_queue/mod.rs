@@ -68,11 +68,13 @@ impl CallQueue {
         background: &Arc<Background>,
     ) -> (Slot, Option<Turn>) {
         let has_lock = !path.is_none();
-        // The waiters of a shared lock can all be granted at once, so each of them needs a slot.
-        let path = (has_lock && !kind.is_shared()).then(|| path.clone());
+        // The readers of a path can all be granted at once, so each of them needs a slot.
+        let path = (has_lock && kind != Kind::Read).then(|| path.clone());
+        let at_once = if let Kind::Permit(permits) = kind { permits as usize } else { 1 };
+        let target = path.clone().map(|path| (path, at_once));
 
         let mut state = self.state.lock();
-        let (id, turn) = state.enter(priority, path.clone(), background.clock().now());
+        let (id, turn) = state.enter(priority, target, background.clock().now());
         let needs_timer = turn.is_some() && !std::mem::replace(&mut state.has_timer, true);
         drop(state);
 
@@ -126,7 +128,7 @@ pub(crate) struct Slot {
     queue: Arc<CallQueue>,
     background: Arc<Background>,
     id: state::Id,
-    /// The first path, if its lock is exclusive.
+    /// The first path, unless the call is a reader or has no lock.
     path: Option<LockPath>,
     has_lock: bool,
     stage: Stage,
@@ -173,7 +175,7 @@ impl Slot {
             Stage::Holding { .. } => return,
             Stage::Vacated => None,
         };
-        state.holders += 1;
+        state.add_holder(self.id);
         state.advance(now);
         drop(state);
 
@@ -202,7 +204,7 @@ impl Slot {
         let mut state = self.queue.state.lock();
         match stage {
             Stage::Asking => state.withdraw(self.id, self.path.as_ref()),
-            Stage::Holding { .. } => state.holders -= 1,
+            Stage::Holding { .. } => state.remove_holder(self.id),
             Stage::Vacated => {}
         }
         state.advance(now);

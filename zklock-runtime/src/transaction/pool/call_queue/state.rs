@@ -2,7 +2,7 @@
 //!
 //! The stores do not report that a request has to wait for another holder. A call therefore counts as such a waiter
 //! once a later request has been granted, or after [`ASKING_TIME`]. If an earlier call of this process still waits for
-//! the same path, the call is a waiter from the start.
+//! the same path, the call is a waiter from the start. With `permits`, that many earlier calls must be waiting.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -34,6 +34,9 @@ pub(crate) enum Priority {
 
 pub(super) type Id = (Priority, u64);
 
+/// The first path of a call, and the number of holders that this path admits at once.
+pub(super) type Target = (LockPath, usize);
+
 #[derive(Debug)]
 pub(super) struct State {
     slots: usize,
@@ -42,9 +45,11 @@ pub(super) struct State {
     extra_slots: usize,
     /// The number of calls that have their locks, and wait for a connection or use one.
     pub(super) holders: usize,
+    /// The number of those holders that have [`Priority::Begun`].
+    begun_holders: usize,
     /// The calls that occupy a slot while they ask for their locks, and the times of their turns, oldest first.
     asking: VecDeque<(Id, Tick)>,
-    /// The exclusive paths that calls have been allowed to ask for, and have not got yet.
+    /// The paths that calls have been allowed to ask for, and have not got yet.
     paths: HashMap<LockPath, Wanted>,
     parked: BTreeMap<Id, Parked>,
     /// The length and the pace of `parked`.
@@ -65,7 +70,7 @@ struct Wanted {
 
 #[derive(Debug)]
 struct Parked {
-    path: Option<LockPath>,
+    target: Option<Target>,
     turn: oneshot::Sender<()>,
 }
 
@@ -75,6 +80,7 @@ impl State {
             slots,
             extra_slots: 0,
             holders: 0,
+            begun_holders: 0,
             asking: VecDeque::new(),
             paths: HashMap::new(),
             parked: BTreeMap::new(),
@@ -88,11 +94,11 @@ impl State {
         !self.parked.is_empty()
     }
 
-    /// Adds a call, and returns a [`Turn`] if it is parked. `path` is its first path, if that lock is exclusive.
+    /// Adds a call, and returns a [`Turn`] if it is parked.
     pub(super) fn enter(
         &mut self,
         priority: Priority,
-        path: Option<LockPath>,
+        target: Option<Target>,
         now: Tick,
     ) -> (Id, Option<Turn>) {
         self.last_number += 1;
@@ -100,13 +106,13 @@ impl State {
 
         self.advance(now);
         let is_first = self.parked.first_key_value().is_none_or(|(first, _)| id < *first);
-        if is_first && self.may_ask(path.as_ref(), now) {
-            self.admit(id, path, now, false);
+        if is_first && self.may_ask(priority, target.as_ref(), now) {
+            self.admit(id, target, now, false);
             return (id, None);
         }
 
         let (turn, receiver) = oneshot::channel();
-        self.parked.insert(id, Parked { path, turn });
+        self.parked.insert(id, Parked { target, turn });
         self.backlog.join(now);
         (id, Some(receiver))
     }
@@ -118,37 +124,49 @@ impl State {
         }
 
         while let Some((&id, first)) = self.parked.first_key_value()
-            && self.may_ask(first.path.as_ref(), now)
+            && self.may_ask(id.0, first.target.as_ref(), now)
         {
             self.backlog.record_turn(now);
             self.unpark(id, now);
         }
     }
 
-    fn may_ask(&self, path: Option<&LockPath>, now: Tick) -> bool {
-        match path.and_then(|path| self.paths.get(path)) {
-            Some(wanted) => wanted.waking.is_none_or(|(_, since)| now.since(since) >= ASKING_TIME),
-            None => {
-                let has_room_for_holder = self.holders < self.slots;
-                has_room_for_holder && self.holders + self.asking.len() < self.slots + self.extra_slots
+    fn may_ask(&self, priority: Priority, target: Option<&Target>, now: Tick) -> bool {
+        if let Some((path, at_once)) = target
+            && let Some(wanted) = self.paths.get(path)
+        {
+            if wanted.waking.is_some_and(|(_, since)| now.since(since) < ASKING_TIME) {
+                return false;
+            }
+            if wanted.calls >= *at_once {
+                return true;
             }
         }
+
+        // The waiters of crowded paths can keep all slots occupied for long, so work that has begun ignores new calls.
+        let (holders, asking) = match priority {
+            Priority::New => (self.holders, self.asking.len()),
+            Priority::Begun => {
+                (self.begun_holders, self.asking.iter().filter(|((other, _), _)| *other == priority).count())
+            }
+        };
+        holders < self.slots && holders + asking < self.slots + self.extra_slots
     }
 
     /// Gives a call its turn, unless it has already had it.
     pub(super) fn unpark(&mut self, id: Id, now: Tick) {
-        let Some(Parked { path, turn }) = self.parked.remove(&id) else { return };
+        let Some(Parked { target, turn }) = self.parked.remove(&id) else { return };
         self.backlog.leave();
-        self.admit(id, path, now, true);
+        self.admit(id, target, now, true);
         let _ = turn.send(());
     }
 
-    fn admit(&mut self, id: Id, path: Option<LockPath>, now: Tick, was_parked: bool) {
-        if let Some(path) = path {
+    fn admit(&mut self, id: Id, target: Option<Target>, now: Tick, was_parked: bool) {
+        if let Some((path, at_once)) = target {
             let wanted = self.paths.entry(path).or_default();
             wanted.calls += 1;
             wanted.waking = was_parked.then_some((id, now));
-            if wanted.calls > 1 {
+            if wanted.calls > at_once {
                 return;
             }
         }
@@ -175,6 +193,16 @@ impl State {
             self.extra_slots = 0;
         }
         self.stop_asking(id, path)
+    }
+
+    pub(super) fn add_holder(&mut self, (priority, _): Id) {
+        self.holders += 1;
+        self.begun_holders += usize::from(priority == Priority::Begun);
+    }
+
+    pub(super) fn remove_holder(&mut self, (priority, _): Id) {
+        self.holders -= 1;
+        self.begun_holders -= usize::from(priority == Priority::Begun);
     }
 
     /// Removes a call that has ended without a grant.

@@ -14,7 +14,7 @@ struct Call {
 impl Call {
     fn enter(state: &mut State, priority: Priority, path: usize) -> Self {
         let path = LockPath::new(&format!("/{path}")).unwrap();
-        let (id, turn) = state.enter(priority, Some(path.clone()), START);
+        let (id, turn) = state.enter(priority, Some((path.clone(), 1)), START);
         Self { id, path, turn }
     }
 
@@ -24,7 +24,7 @@ impl Call {
 
     fn grant(&self, state: &mut State) {
         state.on_grant(self.id, Some(&self.path), true);
-        state.holders += 1;
+        state.add_holder(self.id);
         state.advance(START);
     }
 }
@@ -40,7 +40,7 @@ fn admitted(calls: &[Call]) -> usize {
 }
 
 fn end_holder(state: &mut State) {
-    state.holders -= 1;
+    state.remove_holder((Priority::New, 0));
     state.advance(START);
 }
 
@@ -79,7 +79,7 @@ fn a_transaction_without_a_lock_frees_no_other_slot() {
     calls.extend(enter(&mut state, 2..10));
 
     state.on_grant(id, None, false);
-    state.holders += 1;
+    state.add_holder(id);
     state.advance(START);
     assert_eq!(admitted(&calls), 2);
 }
@@ -112,16 +112,26 @@ fn g09_a_call_gets_its_turn_only_when_the_earlier_call_of_its_path_has_asked() {
 }
 
 #[test]
-fn work_that_has_begun_goes_first() {
+fn the_waiters_of_a_semaphore_occupy_one_slot_for_each_permit() {
+    let mut state = State::new(3);
+    let semaphore = (LockPath::new("/imports").unwrap(), 2);
+    assert!((0..1000).all(|_| state.enter(Priority::New, Some(semaphore.clone()), START).1.is_none()));
+    assert_eq!(admitted(&enter(&mut state, 0..10)), 1);
+}
+
+#[test]
+fn work_that_has_begun_waits_only_for_other_such_work() {
     let mut state = State::new(1);
     let calls = enter(&mut state, 0..3);
-    let inner = Call::enter(&mut state, Priority::Begun, 3);
     calls[0].grant(&mut state);
-    assert!(!inner.may_ask());
+    let inner = [3, 4].map(|path| Call::enter(&mut state, Priority::Begun, path));
+    inner[0].grant(&mut state);
+    assert_eq!(admitted(&inner), 1);
 
     end_holder(&mut state);
-    assert!(inner.may_ask());
-    assert_eq!(admitted(&calls), 1);
+    state.remove_holder(inner[0].id);
+    state.advance(START);
+    assert_eq!((admitted(&inner), admitted(&calls)), (2, 1));
 }
 
 #[test]

@@ -1,19 +1,13 @@
 //! Refuses an address whose connections would have less TLS than its author expects.
 //!
 //! The decision precedes the first connection, which would already send the password. A server on a loopback address or
-//! a Unix socket needs no TLS, so its address gets at most a warning.
+//! a Unix socket needs no TLS, so its address gets at most a warning. If an address says nothing of TLS, only the server
+//! can tell whether it offers any, and `store::sql::tls` decides.
 
-use std::{env, net::IpAddr};
+use std::env;
 
 use super::{SqlAddress, verification::MODE};
-
-/// What the program was built with.
-#[derive(Clone, Copy)]
-pub(in crate::api::builder) struct Build {
-    pub(in crate::api::builder) has_tls: bool,
-    /// Whether the application connects through another library, whose TLS feature does not reach zklock's sqlx.
-    pub(in crate::api::builder) has_other_library: bool,
-}
+use crate::store::sql::tls::is_loopback;
 
 /// The TLS modes of both databases, from the weakest to the strongest.
 const MODES: &str = "disable disabled allow prefer preferred require required verify-ca verify_ca verify-full verify_identity";
@@ -30,13 +24,15 @@ const NO_FEATURE: &str = "zklock's own connections would not be encrypted; enabl
     `sslmode=disable` (`ssl-mode=disabled` for MySQL) if the server needs no TLS";
 
 /// Returns the reason to refuse the address `typed`, which [`for_driver`](super::for_driver) has rewritten to `url`.
-pub(in crate::api::builder) fn weakened_tls(typed: &str, url: &str, build: Build) -> Option<&'static str> {
+pub(in crate::api::builder) fn weakened_tls(typed: &str, url: &str, has_tls: bool) -> Option<&'static str> {
     let address = SqlAddress::parse(typed.split('#').next()?)?;
     let modes: Vec<_> = address.parameters().filter(|parameter| MODE.contains(&&*parameter.name)).collect();
     let ranks =
         modes.iter().map(|mode| MODES.split(' ').position(|known| mode.value.eq_ignore_ascii_case(known)));
 
-    let plain = typed.to_ascii_lowercase().replace('＝', "=");
+    // A password may contain anything.
+    let after_login = typed.split_once('@').map_or(typed, |(_, rest)| rest);
+    let plain = after_login.to_ascii_lowercase().replace('＝', "=");
     let mentions: usize = MODE.iter().map(|name| plain.matches(&format!("{name}=")).count()).sum();
     let mistake = if mentions > modes.len() {
         Some(LOST)
@@ -45,18 +41,15 @@ pub(in crate::api::builder) fn weakened_tls(typed: &str, url: &str, build: Build
     } else {
         (address.is_postgres() && modes.is_empty() && has_invalid_variable()).then_some(LOST_VARIABLE)
     };
-    if mistake.is_none() && build.has_tls {
+    if mistake.is_none() && has_tls {
         return None;
     }
 
-    let (host, prefers_tls) = remote_host(url)?;
-    // A container's database rarely has TLS. If it does, the connection logs a warning.
-    let is_container = !host.contains(['.', ':']) || host.ends_with(".docker.internal");
+    let prefers_tls = remote_prefers_tls(url)?;
     let names_tls_file = address
         .parameters()
         .any(|parameter| parameter.name.starts_with("ssl") && !MODE.contains(&&*parameter.name));
-    let expects_tls = names_tls_file || (address.is_postgres() && build.has_other_library && !is_container);
-    mistake.or((prefers_tls && expects_tls).then_some(NO_FEATURE))
+    mistake.or((prefers_tls && names_tls_file).then_some(NO_FEATURE))
 }
 
 /// Returns the reason to refuse a pool whose TLS mode should have come from `PGSSLMODE`.
@@ -64,7 +57,7 @@ pub(in crate::api::builder) fn weakened_tls(typed: &str, url: &str, build: Build
 pub(in crate::api::builder) fn weakened_pool(
     options: &sqlx::postgres::PgConnectOptions,
 ) -> Option<&'static str> {
-    (has_invalid_variable() && postgres_host(options)?.1).then_some(LOST_VARIABLE)
+    (has_invalid_variable() && postgres_prefers_tls(options)?).then_some(LOST_VARIABLE)
 }
 
 fn has_invalid_variable() -> bool {
@@ -75,30 +68,25 @@ fn has_invalid_variable() -> bool {
     env::var_os("PGSSLMODE").is_some_and(|mode| !is_valid(&mode.to_string_lossy()))
 }
 
-/// Returns the host of `url` and whether its mode falls back to plain text, unless the server is on this machine.
-fn remote_host(url: &str) -> Option<(String, bool)> {
+/// Returns whether the mode of `url` falls back to plain text, or `None` if the server is on this machine.
+fn remote_prefers_tls(url: &str) -> Option<bool> {
     #[cfg(feature = "postgres")]
     if url.starts_with("postgres") {
-        return postgres_host(&url.parse().ok()?);
+        return postgres_prefers_tls(&url.parse().ok()?);
     }
     #[cfg(feature = "mysql")]
     if !url.starts_with("postgres") {
         let options: sqlx::mysql::MySqlConnectOptions = url.parse().ok()?;
         let prefers_tls = matches!(options.get_ssl_mode(), sqlx::mysql::MySqlSslMode::Preferred);
         let is_remote = options.get_socket().is_none() && !is_loopback(options.get_host());
-        return is_remote.then(|| (options.get_host().to_owned(), prefers_tls));
+        return is_remote.then_some(prefers_tls);
     }
     None
 }
 
 #[cfg(feature = "postgres")]
-fn postgres_host(options: &sqlx::postgres::PgConnectOptions) -> Option<(String, bool)> {
+fn postgres_prefers_tls(options: &sqlx::postgres::PgConnectOptions) -> Option<bool> {
     let host = options.get_host();
     let is_remote = options.get_socket().is_none() && !host.starts_with('/') && !is_loopback(host);
-    is_remote.then(|| (host.to_owned(), matches!(options.get_ssl_mode(), sqlx::postgres::PgSslMode::Prefer)))
-}
-
-fn is_loopback(host: &str) -> bool {
-    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    host.eq_ignore_ascii_case("localhost") || ip.is_ok_and(|ip| ip.to_canonical().is_loopback())
+    is_remote.then(|| matches!(options.get_ssl_mode(), sqlx::postgres::PgSslMode::Prefer))
 }

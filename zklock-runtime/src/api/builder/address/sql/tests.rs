@@ -98,17 +98,16 @@ fn parameters_that_sqlx_reads_are_accepted() {
 mod tls {
     use super::{for_driver, plain_text::*};
 
-    const WITH_TLS: Build = Build { has_tls: true, has_other_library: true };
-    const ONLY_SQLX: Build = Build { has_tls: false, has_other_library: false };
-    const OTHER_LIBRARY: Build = Build { has_tls: false, has_other_library: true };
+    const WITH_TLS: bool = true;
+    const WITHOUT_TLS: bool = false;
 
-    fn refusal(url: &str, build: Build) -> Option<&'static str> {
-        weakened_tls(url, &for_driver(url).unwrap(), build)
+    fn refusal(url: &str, has_tls: bool) -> Option<&'static str> {
+        weakened_tls(url, &for_driver(url).unwrap(), has_tls)
     }
 
     #[test]
     fn an_address_that_would_lose_its_tls_is_refused_except_on_loopback() {
-        for (form, build, cause) in [
+        for (form, has_tls, cause) in [
             ("postgres://HOST/shop&sslmode=require", WITH_TLS, "wrong separator"),
             ("postgres://HOST/shop？sslmode＝require", WITH_TLS, "wrong separator"),
             ("postgres://HOST/shop?sslrootcert=a;sslmode=verify-full", WITH_TLS, "wrong separator"),
@@ -119,38 +118,35 @@ mod tls {
             ),
             ("postgres://HOST/shop?sslmode=verify-full&ssl-mode=require", WITH_TLS, "stronger"),
             ("mysql://HOST/shop?ssl-mode=REQUIRED&sslmode=disabled", WITH_TLS, "stronger"),
-            ("postgres://HOST/shop", OTHER_LIBRARY, "`sqlx-tls`"),
-            ("postgres://HOST/shop?sslmode=prefer", OTHER_LIBRARY, "`sqlx-tls`"),
-            ("postgres://HOST/shop?sslrootcert=a", ONLY_SQLX, "`sqlx-tls`"),
-            ("mysql://HOST/shop?ssl-cert=a&ssl-key=b", ONLY_SQLX, "`sqlx-tls`"),
+            ("postgres://HOST/shop?sslrootcert=a", WITHOUT_TLS, "`sqlx-tls`"),
+            ("mysql://HOST/shop?ssl-cert=a&ssl-key=b", WITHOUT_TLS, "`sqlx-tls`"),
         ] {
             for host in ["db.invalid", "192.0.2.1:5432", "[2001:db8::1]", "localhost.invalid"] {
                 let url = form.replace("HOST", host);
-                assert!(refusal(&url, build).is_some_and(|reason| reason.contains(cause)), "{url}");
+                assert!(refusal(&url, has_tls).is_some_and(|reason| reason.contains(cause)), "{url}");
             }
             for host in ["localhost", "127.0.0.2:5432", "[::1]", "[::ffff:127.0.0.1]"] {
-                assert_eq!(refusal(&form.replace("HOST", host), build), None, "{form} {host}");
+                assert_eq!(refusal(&form.replace("HOST", host), has_tls), None, "{form} {host}");
             }
         }
     }
 
     #[test]
     fn an_address_that_gets_what_it_asks_for_is_accepted() {
-        for (url, build) in [
-            ("postgres://db/shop", OTHER_LIBRARY),
-            ("postgres://host.docker.internal/shop", OTHER_LIBRARY),
-            ("postgres://db.invalid/shop", ONLY_SQLX),
+        for (url, has_tls) in [
+            ("postgres://app:xsslmode=y@db.invalid/shop", WITH_TLS),
+            ("postgres://db.invalid/shop", WITHOUT_TLS),
             ("postgres://db.invalid/shop", WITH_TLS),
-            ("mysql://db.invalid/shop", OTHER_LIBRARY),
-            ("postgres://db.invalid/shop?sslmode=disable", OTHER_LIBRARY),
+            ("mysql://db.invalid/shop", WITHOUT_TLS),
+            ("postgres://db.invalid/shop?sslmode=disable", WITHOUT_TLS),
             ("postgres://db.invalid/shop?sslmode=require&sslmode=verify-full", WITH_TLS),
             ("postgres://db.invalid/shop?sslmode=require&sslmode=require", WITH_TLS),
             ("postgres://db.invalid/shop?password=sslmode%3D", WITH_TLS),
-            ("postgres:///shop?host=/run/postgresql&application_name=a;sslmode=require", OTHER_LIBRARY),
-            ("postgres://%2Frun%2Fpostgresql/shop?sslrootcert=a", OTHER_LIBRARY),
-            ("mysql://db.invalid/shop?socket=/run/mysqld.sock&ssl-cert=a", ONLY_SQLX),
+            ("postgres:///shop?host=/run/postgresql&application_name=a;sslmode=require", WITHOUT_TLS),
+            ("postgres://%2Frun%2Fpostgresql/shop?sslrootcert=a", WITHOUT_TLS),
+            ("mysql://db.invalid/shop?socket=/run/mysqld.sock&ssl-cert=a", WITHOUT_TLS),
         ] {
-            assert_eq!(refusal(url, build), None, "{url}");
+            assert_eq!(refusal(url, has_tls), None, "{url}");
         }
     }
 }
