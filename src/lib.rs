@@ -109,13 +109,11 @@ pub use zklock_runtime::IdempotencyKey;
 pub use zklock_runtime::MetricsObserver;
 #[doc(hidden)]
 pub use zklock_runtime::private as __private;
-#[doc(inline)]
-pub use zklock_runtime::private::Due;
 pub use zklock_runtime::{
-    Admin, CallInfo, Cause, Commits, Deletes, Ensemble, EntryKind, Error, Event, FencingToken, FromLockError,
-    Guard, Health, HeldLock, HoldPhase, JobOutcome, JobRecord, Lock, LockEntry, LockPage, LockPath,
-    LockStatus, Locks, LocksBuilder, LostReason, Observer, OncePerJob, QueueEntry, Resume, ResumeToken,
-    Snapshot, Term, TestClock, WaitingLock, blocking, is_retryable, may_have_committed,
+    Admin, CallInfo, Cause, Commits, Deletes, Due, Ensemble, EntryKind, Error, Event, FencingToken,
+    FromLockError, Guard, Health, HeldLock, HoldPhase, JobOutcome, JobRecord, Lock, LockEntry, LockPage,
+    LockPath, LockStatus, Locks, LocksBuilder, LostReason, Observer, OncePerJob, QueueEntry, Resume,
+    ResumeToken, Snapshot, Term, TestClock, WaitingLock, blocking, is_retryable, may_have_committed,
 };
 /// **Feature `postgres`, `mysql` or `sqlite`:**
 #[cfg(feature = "sqlx")]

@@ -59,6 +59,7 @@ pub use api::resume::{Resume, ResumeToken};
 #[cfg(feature = "postgres")]
 pub use api::until_commit::until_commit_function_sql;
 pub use background::clock::TestClock;
+pub use call::job::Due;
 #[cfg(all(feature = "sea-orm", feature = "sqlx"))]
 pub use call::sea_orm::{SeaOrmDatabase, SeaOrmTx, sea_orm_pool};
 pub use error::{Cause, Error, LostReason, is_retryable, may_have_committed};

@@ -112,7 +112,7 @@ enum Store {
     RemoteZookeeperMariadb,
     Redis,
     Zookeeper,
-    /// A service on PostgreSQL that gets 5 and 50 times the calls that it can serve. This takes four
+    /// A service on PostgreSQL that gets 5 and 50 times the calls that it can serve. This takes seven
     /// minutes, and ignores all options but `--row`.
     OverloadedPostgres,
     /// The same on MariaDB.

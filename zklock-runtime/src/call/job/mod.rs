@@ -6,6 +6,10 @@
 //! 3. `run` stores the outcome in that `record` after the body has returned, and releases the mutex.
 //!    `transactional` puts a transaction with the period's key around the body.
 //!
+//! The store's clock decides whether a job is due, because one host's wrong clock could otherwise stop it. A call belongs
+//! to the period in which it was made, or standbys would repeat a long run. The start and the outcome are each stored by
+//! compare-and-set, and a start without an outcome means an interrupted run.
+//!
 //! `period` and `cron` divide time into periods, and `due` and `calendar` give each period a date. `schedule` is the
 //! task that calls a job when it is due. It talks to that call through a `ticket`, and skips the periods before the
 //! job's `first_scheduling`. `report` logs the next times, and the late and missing runs.

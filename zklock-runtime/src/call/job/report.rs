@@ -36,7 +36,7 @@ pub(super) fn last_run(job: &CallInfo, rules: &Rules, reading: Reading) {
             in the future, so zklock replaces it and runs the job; check the clock of the lock store");
     } else if outcome == JobOutcome::Started && rules.kind == JobKind::Repeated && attempt < rules.attempts {
         log!(info: function, %path, started_ms = started, attempt, "the last run of this job was \
-            interrupted; its key shows whether it has committed");
+            interrupted, so zklock repeats it, unless it has committed");
     } else if outcome == JobOutcome::Started {
         log!(warn: function, %path, started_ms = started, attempt, "the last run of this job was \
             interrupted, or could not store its outcome; check how much of its work was done");

@@ -17,8 +17,8 @@ use tokio::signal::windows::{CtrlC as Interrupt, CtrlShutdown as Terminate, ctrl
 use crate::sync::Mutex;
 
 /// How long further signals count as copies of the first. A wrapper may forward a Ctrl-C that the terminal has also
-/// sent to the whole process group.
-const REPEAT_TIME: Duration = Duration::from_secs(1);
+/// sent to the whole process group. A Ctrl-C after a second must count even if a busy machine has delayed the first signal.
+const REPEAT_TIME: Duration = Duration::from_millis(500);
 
 /// The status with which a shell reports a process that SIGINT has ended.
 const INTERRUPTED: i32 = 130;

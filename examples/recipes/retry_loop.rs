@@ -1,9 +1,16 @@
-use super::charge;
+//! Repeats a transaction that has no option `retry`, such as a closure's. `charge` stands for your body.
+//!
+//! Put the loop around exactly one transaction, whose body commits nothing by itself. It would otherwise repeat
+//! committed work.
 
-// The manual has the rest of this file.
-use std::hash::{BuildHasher, RandomState};
-use std::time::Duration;
+use std::{
+    hash::{BuildHasher, RandomState},
+    time::Duration,
+};
+
 use zklock::{Error, Locks, sqlx::PgConnection};
+
+use super::charge;
 
 pub(crate) async fn pay(locks: &Locks) -> anyhow::Result<()> {
     let mut pauses = [20, 40, 80].into_iter();
