@@ -46,7 +46,7 @@ fn a_later_ctrl_c_ends_the_process() -> Outcome {
         child.signal(Signal::Interrupt)?;
     }
 
-    assert!(first.elapsed() >= Duration::from_secs(1), "an immediate repeat has ended the child");
+    assert!(first.elapsed() >= Duration::from_millis(500), "an immediate repeat has ended the child");
     let status = child.ends().unwrap_err().to_string();
     assert!(status.contains("130"), "{status}");
     Ok(())

@@ -1,11 +1,14 @@
-//! Deletes fence rows that have not been advanced for a long time.
+//! Deletes fence rows that have not been advanced for a day.
 //!
 //! A fence row stores the highest fencing token that has committed on a path. New rows start with
 //! the token of a special floor row. The sweep raises that floor to the highest token that it
 //! deletes, so a stale holder is still rejected after its path's row is gone.
 //!
 //! The raised floor would also reject a current holder that has an older token and no row yet. The
-//! sweep therefore first asks the lock store which paths and tokens are in use.
+//! sweep therefore first asks the lock store which paths and tokens are in use, and keeps all rows if the store cannot say.
+//!
+//! A ZooKeeper session that uses the chroot's copy of the ensemble id cannot sweep, and other sweeps overlook it. A lock
+//! that it holds for over a day can then get `Fenced`.
 
 use std::{collections::HashSet, fmt::Display, future::ready, sync::Arc, time::Duration};
 

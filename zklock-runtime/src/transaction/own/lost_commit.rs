@@ -1,4 +1,7 @@
 //! Looks up the outcome of a COMMIT whose reply was lost.
+//!
+//! On PostgreSQL, the lookup needs a server clock that does not jump forward during the call, and deferred triggers that
+//! leave `synchronous_commit` alone.
 
 use std::{sync::Arc, time::Duration};
 
