@@ -121,11 +121,10 @@ impl Error {
                 // The option `retry` repeats no overrun, even if the body has passed it on from an inner call.
                 (has_key && !FailedAttempt::with(|_| true), false)
             }
-            Self::Overrun { .. } => (has_key, true),
             Self::NotCommitted { rolled_back, source, .. } if *rolled_back || is_undone => {
                 (!source.is_permanent() && !source.is_violation(), false)
             }
-            Self::NotCommitted { .. } | Self::CommitUnknown { .. } => (has_key, true),
+            Self::Overrun { .. } | Self::NotCommitted { .. } | Self::CommitUnknown { .. } => (has_key, true),
             Self::Database { .. } if facts.ending == Some(Ending::BeforeJoin) => (facts.is_conflict, false),
             Self::Database { source, .. } => (!source.is_permanent(), false),
             Self::TransactionEnded { .. } => (facts.is_conflict, !facts.is_conflict),

@@ -25,13 +25,12 @@ impl LockRequest {
             return Ok(None);
         }
 
-        let permit = match crowded {
-            Some((path, topic)) => Err(self.overloaded(path, topic)),
-            None => {
-                let joins = matches!(via, Via::Join);
-                let admitted = limit.map(|limit| limit.admit(&self.paths, self.options.kind, joins));
-                admitted.transpose().inspect_err(|error| self.warn_of_refusal(error))
-            }
+        let permit = if let Some((path, topic)) = crowded {
+            Err(self.overloaded(path, topic))
+        } else {
+            let joins = matches!(via, Via::Join);
+            let admitted = limit.map(|limit| limit.admit(&self.paths, self.options.kind, joins));
+            admitted.transpose().inspect_err(|error| self.warn_of_refusal(error))
         };
         permit.map_err(|error| Trace::start(self, None).fail(&self.locks, error))
     }

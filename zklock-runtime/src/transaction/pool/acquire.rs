@@ -84,12 +84,12 @@ impl Shortage {
     /// In an outage, the call should fail at its `timeout` instead of waiting on.
     pub(crate) async fn stays_full<DB: Database>(&self, pool: &Pool<DB>, hold: &Hold) {
         if let Some(remaining) = hold.remaining() {
-            sleep(remaining - remaining / 4).await;
+            sleep(remaining / 4 * 3).await;
             if !has_room(pool) && boxed(self.probe(pool)).await.is_ok() {
                 return;
             }
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     /// Waits for up to `limit` for a connection, for a call that has given its lock back.

@@ -194,15 +194,15 @@ impl Slot {
     /// Frees the slot, because the call has ended or is about to wait for its lock again.
     pub(crate) fn vacate(&mut self) {
         let now = self.background.clock().now();
-        let stage = std::mem::replace(&mut self.stage, Stage::Vacated);
-        if let Stage::Holding { granted, connected: Some(connected), front: Some(front) } = &stage
+        let previous = std::mem::replace(&mut self.stage, Stage::Vacated);
+        if let Stage::Holding { granted, connected: Some(connected), front: Some(front) } = &previous
             && connected.since(*granted) > 4 * now.since(*connected)
         {
             front.is_pool_bound.store(true, Relaxed);
         }
 
         let mut state = self.queue.state.lock();
-        match stage {
+        match previous {
             Stage::Asking => state.withdraw(self.id, self.path.as_ref()),
             Stage::Holding { .. } => state.remove_holder(self.id),
             Stage::Vacated => {}
