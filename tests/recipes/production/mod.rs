@@ -36,7 +36,7 @@ async fn idle_timeout_spares_a_call_the_connection_that_a_gateway_has_dropped() 
         let gateway = Proxy::start(&url).await?;
         let pool = PgPoolOptions::new().idle_timeout(idle_timeout).connect(&gateway.url(&url)).await?;
         let locks = Locks::builder("memory:").pool(pool.clone()).await?;
-        let rest = if idle_timeout.is_some() { 0 } else { 1 };
+        let rest = u32::from(idle_timeout.is_none());
         until("a quiet pool", async || pool.size() == rest && pool.num_idle() == rest as usize).await?;
 
         gateway.black_hole(Direction::Both);

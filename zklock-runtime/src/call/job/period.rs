@@ -128,6 +128,8 @@ impl fmt::Display for Periods {
 
 #[cfg(all(test, feature = "cron", feature = "sqlx"))]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "clippy recognizes only a plain `cfg(test)` as test code")]
+
     use jiff::Timestamp;
 
     use super::*;
