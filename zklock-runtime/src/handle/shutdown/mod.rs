@@ -165,12 +165,13 @@ impl Locks {
 
     /// Makes `shutdown` wait until the result is dropped. A call that has given up its grant may be neither
     /// a holder nor a waiter for a while, and work that follows a commit is neither.
+    #[cfg(feature = "sqlx")]
     pub(crate) fn delay_shutdown(&self) -> Arc<()> {
         self.0.shutdown_delays.clone()
     }
 
-    /// Does the same, and also keeps `shutdown` from refusing new calls, which may belong to the job or server that
-    /// keeps the result.
+    /// Makes `shutdown` wait until the result is dropped, and keeps it from refusing new calls, which may belong to the
+    /// job or server that keeps the result.
     pub(crate) fn keep_open(&self) -> Arc<()> {
         self.0.open_work.clone()
     }

@@ -118,14 +118,11 @@ impl Databases {
     /// Returns whether transactions on `pool` may take the locks of `store` themselves. Only the
     /// installed pool and its clones qualify, because another pool with the same URL may select a
     /// different schema or role.
+    #[allow(dead_code, reason = "a build with only SQLite has no transaction locks")]
     pub(crate) fn offers_transaction_locks<DB: Database>(&self, store: &dyn Store, pool: &Pool<DB>) -> bool {
         self.allows_transaction_locks
             && store.transaction_lock_database() == Some(TypeId::of::<DB>())
-            && self.is_installed(pool)
-    }
-
-    pub(crate) fn is_installed<DB: Database>(&self, pool: &Pool<DB>) -> bool {
-        self.pool::<DB>().is_some_and(|installed| pool_id(&installed) == pool_id(pool))
+            && self.pool::<DB>().is_some_and(|installed| pool_id(&installed) == pool_id(pool))
     }
 
     /// Returns whether calls may occupy a connection while they wait for a lock.

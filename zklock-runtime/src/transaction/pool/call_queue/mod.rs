@@ -70,8 +70,7 @@ impl CallQueue {
         let has_lock = !path.is_none();
         // The readers of a path can all be granted at once, so each of them needs a slot.
         let path = (has_lock && kind != Kind::Read).then(|| path.clone());
-        let at_once = if let Kind::Permit(permits) = kind { permits as usize } else { 1 };
-        let target = path.clone().map(|path| (path, at_once));
+        let target = path.clone().map(|path| (path, kind.permits().unwrap_or(1) as usize));
 
         let mut state = self.state.lock();
         let (id, turn) = state.enter(priority, target, background.clock().now());
