@@ -54,19 +54,18 @@ impl LockRequest {
         let background = self.locks.background();
         let (mut slot, turn) = queue.enter(self.paths.first(), self.options.kind, priority, background);
 
-        let guard;
-        let asked;
-        if let Some(turn) = turn {
-            let _delays_shutdown = self.locks.delay_shutdown();
-            if let Err(error) = boxed(self.park(&queue, &slot, turn, priority, &mut trace)).await {
-                return Err(trace.fail(&self.locks, error));
-            }
-            asked = trace.asked;
-            guard = boxed(ask_after_parking(self.ask_and_connect(via, trace, early, &slot), &slot)).await?;
-        } else {
-            asked = trace.asked;
-            guard = self.ask_and_connect(via, trace, early, &slot).await?;
+        let was_parked = turn.is_some();
+        let _delays_shutdown = was_parked.then(|| self.locks.delay_shutdown());
+        if let Some(turn) = turn
+            && let Err(error) = boxed(self.park(&queue, &slot, turn, priority, &mut trace)).await
+        {
+            return Err(trace.fail(&self.locks, error));
         }
+
+        let asked = trace.asked;
+        let request = self.ask_and_connect(via, trace, early, &slot);
+        let guard =
+            if was_parked { boxed(ask_after_parking(request, &slot)).await? } else { request.await? };
 
         slot.on_grant();
         Ok(Granted { guard, slot, asked })

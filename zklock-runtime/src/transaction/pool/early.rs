@@ -71,31 +71,13 @@ pub(crate) trait AnyEarlyConnection: Any + Debug + Send + Sync {
     fn connect(&self, follows_approach: bool, front: Option<Arc<Front>>) -> BoxFuture<'_, ()>;
 }
 
-/// Returns `None` on SQLite. This function is not generic, because the user's crate would otherwise compile this module
-/// again.
-pub(crate) fn for_pool(
-    pool: &dyn Any,
-    state: &Arc<PoolState>,
-    may_ask_full_pool: bool,
-) -> Option<Arc<dyn AnyEarlyConnection>> {
-    let constructors = [
-        #[cfg(feature = "postgres")]
-        EarlyConnection::<sqlx::Postgres>::of,
-        #[cfg(feature = "mysql")]
-        EarlyConnection::<sqlx::MySql>::of,
-        #[cfg(feature = "sqlite")]
-        EarlyConnection::<sqlx::Sqlite>::of,
-    ];
-    constructors.into_iter().find_map(|construct| construct(pool, state, may_ask_full_pool))
-}
-
 impl<DB: Database> EarlyConnection<DB> {
-    fn of(
-        pool: &dyn Any,
+    /// Returns `None` on SQLite, whose pool makes no round trips.
+    pub(crate) fn for_call(
+        pool: &Pool<DB>,
         state: &Arc<PoolState>,
         may_ask_full_pool: bool,
     ) -> Option<Arc<dyn AnyEarlyConnection>> {
-        let pool: &Pool<DB> = pool.downcast_ref()?;
         if DB::IN_PROCESS {
             return None;
         }
