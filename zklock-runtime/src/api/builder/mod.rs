@@ -218,7 +218,7 @@ impl LocksBuilder {
     }
 
     /// Sets how long a call waits for a lock if it specifies no `wait`. `None` means no limit. The
-    /// default is 30 seconds.
+    /// default is 30 seconds. The time for which a `transactional` call waits for a full pool counts too.
     pub fn default_wait(mut self, wait: impl Into<Option<Duration>>) -> Self {
         self.parts.defaults.wait = wait.into();
         self

@@ -71,8 +71,8 @@ impl LockRequest {
         Ok(Granted { guard, slot, asked })
     }
 
-    /// Returns how long the call may stay parked. A short `wait` of its own limits its patience with other holders, so
-    /// such a call may wait for a connection for as long as it could under its lock.
+    /// Returns how long the call may stay parked. A short `wait` on the call itself is meant for other holders, so
+    /// such a call may still wait for a connection for as long as it could under its lock.
     pub(super) fn parking_limit(&self, queue: &CallQueue) -> Option<Duration> {
         let wait = self.options.wait?;
         if self.written.wait_is_default && !self.is_try() {

@@ -34,7 +34,7 @@ impl Locks {
     /// The signals are Ctrl-C and SIGTERM, with which Docker, Kubernetes and systemd stop a service. On Windows, the
     /// system's shutdown event replaces SIGTERM. They drain the `Locks` even if nothing polls the future. **From this
     /// call on, these signals no longer end the process,** so return from `main` after the shutdown. Only a further
-    /// Ctrl-C does, with the status 130, if it comes at least a second after the first signal.
+    /// Ctrl-C does, with the status 130, if it comes at least half a second after the first signal.
     ///
     /// Call this method early. Process 1 of a container ignores a signal that arrives before that.
     ///
