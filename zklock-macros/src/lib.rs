@@ -92,7 +92,8 @@ use crate::{
 /// | `crate = path` | Names the zklock crate, for macros that re-export it. |
 ///
 /// Durations have the units `ms`, `s`, `m`, `h` and `d`, as in `"1m 30s"`. Durations and counts may also be expressions of
-/// type `Duration` and `u32`, which can use the arguments. `timeout`, `wait`, `at_least` and `keep` accept an `Option` too.
+/// type `Duration` and `u32`, which can use the arguments. So may `cron` and `zone`.
+/// `timeout`, `wait`, `at_least` and `keep` accept an `Option` too.
 ///
 /// # Transactions
 ///
