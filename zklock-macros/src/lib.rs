@@ -109,7 +109,7 @@ use crate::{
 /// | `requires_new` | Begins a separate transaction inside another one. |
 /// | `commit_if = function` | Lets a `fn(&R) -> bool` decide from the result whether to commit. |
 ///
-/// Only an outermost mutex on up to 16 paths gets the faster [transaction lock](../zklock/manual/concepts/how_it_works/index.html). Another pool,
+/// Only an outermost mutex on up to 250 paths gets the faster [transaction lock](../zklock/manual/concepts/how_it_works/index.html). Another pool,
 /// a level above READ COMMITTED, `unfenced` and `requires_new` all use the queue.
 ///
 /// # Inner locks

@@ -54,7 +54,7 @@ async fn an_uncontended_call_has_a_fixed_number_of_round_trips_and_statements() 
     Ok(())
 }
 
-type Sent = Arc<Mutex<(usize, usize)>>;
+pub(super) type Sent = Arc<Mutex<(usize, usize)>>;
 
 /// Returns a URL that leads to `url`, and the round trips and statements that have been sent to it.
 pub(super) async fn tap(url: &str) -> Outcome<(String, Sent)> {

@@ -19,7 +19,8 @@ pub(crate) async fn child() -> Outcome {
 #[tokio::test]
 #[ignore = "needs MySQL; run scripts/test --mysql"]
 async fn the_mariadb_tests_pass_on_mysql() -> Outcome {
-    Ok(zklock_testkit::MySql::repeat("transaction_locks::mariadb::", &[]).await?)
+    // The tests share one MySQL server, so its commits cannot be attributed.
+    Ok(zklock_testkit::MySql::repeat("transaction_locks::mariadb::", &["list_costs"]).await?)
 }
 
 #[path = "."]
@@ -27,11 +28,15 @@ mod postgres {
     use zklock_fixtures::{Outcome, empty::postgres as create};
     use zklock_testkit::Postgres as Server;
 
+    mod budget;
     mod costs;
     #[path = "../../common/counter.rs"]
     pub(super) mod counter;
     mod counting;
     mod inner_costs;
+    mod list_costs;
+    mod lists;
+    mod long_lists;
     mod overload;
     #[path = "../../common/payer.rs"]
     mod payer;
@@ -41,6 +46,13 @@ mod postgres {
 
     /// The round trips and statements of a payment, a transfer and a call with `once`.
     const COSTS: [(usize, usize); 3] = [(6, 11), (6, 11), (8, 13)];
+
+    /// The most round trips, statements and commits of a list with transaction locks, with the database's queue, and
+    /// with another store. There, the savepoint in which the fence rows are written counts as a second commit.
+    const LIST_COSTS: [[usize; 3]; 3] = [[8, 11, 1], [14, 80, 6], [9, 13, 2]];
+
+    /// A number that grows by one with each transaction or savepoint that writes.
+    const COMMITS: &str = "SELECT txid_snapshot_xmax(txid_current_snapshot())";
 
     #[tokio::test(flavor = "multi_thread")]
     async fn g07_waiters_behind_a_small_pgbouncer_cost_no_lease() -> Outcome {
@@ -58,12 +70,16 @@ mod postgres {
 #[path = "."]
 mod mariadb {
     use zklock_fixtures::empty::mariadb as create;
+    use zklock_testkit::MariaDb as Server;
 
     mod costs;
     #[path = "../../common/counter.rs"]
     pub(super) mod counter;
     mod counting;
     mod inner_costs;
+    mod list_costs;
+    mod lists;
+    mod long_lists;
     mod overload;
     #[path = "../../common/payer.rs"]
     mod payer;
@@ -72,6 +88,11 @@ mod mariadb {
     type Database = sqlx::MySql;
 
     const COSTS: [(usize, usize); 3] = [(7, 19), (7, 22), (9, 23)];
+
+    const LIST_COSTS: [[usize; 3]; 3] = [[9, 19, 1], [15, 80, 6], [10, 13, 1]];
+
+    const COMMITS: &str = "SET GLOBAL innodb_monitor_enable = 'trx_rw_commits'; \
+                           SELECT count FROM information_schema.innodb_metrics WHERE name = 'trx_rw_commits'";
 }
 
 /// SQLite runs only the counting test.

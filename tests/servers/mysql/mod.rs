@@ -16,6 +16,7 @@ mod hosted;
 mod inner;
 mod location;
 mod lock_store;
+mod long_lists;
 mod neighbours;
 mod new_paths;
 mod open;

@@ -45,6 +45,9 @@ impl Lock {
     /// [`transaction_locks`](crate::LocksBuilder::transaction_locks) on. It can hold exclusive locks on up to 250 paths.
     /// Elsewhere, begin the transaction with [`Locks::transaction`](crate::Locks::transaction).
     ///
+    /// Transactions with more than 16 paths share half of the server's lock table. While that half is full, the call
+    /// waits for its `wait` or one minute, whichever is shorter, and then gets [`Error::Busy`].
+    ///
     /// [`timeout`](Self::timeout) (5 seconds by default) sets the server's time limits for the rest of the transaction,
     /// so zklock logs a warning if you have not chosen it. The wait for a further lock ends before those limits do.
     ///

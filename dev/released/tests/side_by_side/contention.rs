@@ -11,7 +11,7 @@ use zklock_fixtures::{
     size,
 };
 
-use self::Call::{Deposit, Transfer};
+use self::Call::{Deposit, DepositUnderList, Transfer};
 use crate::{
     counting::run_children,
     support::{Outcome, mariadb, postgres},
@@ -30,10 +30,20 @@ pub(crate) const DEPOSITS: [Call; 3] = [Deposit { to: 1 }; 3];
 pub(crate) const TRANSFERS: [Call; 3] =
     [Transfer { from: 1, to: 2, cents: 7 }, Transfer { from: 2, to: 1, cents: 3 }, Deposit { to: 2 }];
 
+/// The tasks of a child that locks overlapping lists, and one of their paths alone. The previous release queues for
+/// such lists, whereas today's code takes transaction locks.
+pub(crate) const LISTS: [Call; 3] =
+    [DepositUnderList { first: 0, to: 2 }, DepositUnderList { first: 2, to: 2 }, Deposit { to: 2 }];
+
 #[derive(Clone, Copy)]
 pub(crate) enum Call {
     /// Adds one cent.
     Deposit {
+        to: u8,
+    },
+    /// Adds one cent under the locks of 40 accounts, which begin with `first`.
+    DepositUnderList {
+        first: u8,
         to: u8,
     },
     Transfer {
@@ -61,6 +71,16 @@ async fn g01_old_and_new_opposite_transfers_add_up_on_postgres() -> Outcome {
 #[tokio::test]
 async fn g01_old_and_new_opposite_transfers_add_up_on_mariadb() -> Outcome {
     adds_up::<new::OnMariaDb>(&mariadb().await?, "transfers", [3 - 7, 7 - 3 + 1]).await
+}
+
+#[tokio::test]
+async fn g01_old_and_new_long_lists_add_up_on_postgres() -> Outcome {
+    adds_up::<new::OnPostgres>(&postgres().await?, "lists", [0, 3]).await
+}
+
+#[tokio::test]
+async fn g01_old_and_new_long_lists_add_up_on_mariadb() -> Outcome {
+    adds_up::<new::OnMariaDb>(&mariadb().await?, "lists", [0, 3]).await
 }
 
 /// Runs `task` in every child. One round of one child changes the two balances by `per_round`.
@@ -95,6 +115,7 @@ pub(crate) async fn call<B: Bank>(database: &str, calls: &[Call]) -> Outcome {
             let pause = Duration::from_millis(if round == rounds() / 2 { 100 } else { 1 });
             match call {
                 Deposit { to } => bank.deposit(to, pause).await?,
+                DepositUnderList { first, to } => bank.deposit_under_list(first, to, pause).await?,
                 Transfer { from, to, cents } => bank.transfer(from, to, cents, pause).await?,
             }
             say("finished a call");
@@ -110,6 +131,7 @@ pub(crate) async fn call<B: Bank>(database: &str, calls: &[Call]) -> Outcome {
 /// Changes balances with a read, a `pause` and a write, so that overlapping calls lose updates.
 pub(crate) trait Bank: Service {
     async fn deposit(&self, to: u8, pause: Duration) -> Result<(), Refused>;
+    async fn deposit_under_list(&self, first: u8, to: u8, pause: Duration) -> Result<(), Refused>;
     async fn transfer(&self, from: u8, to: u8, cents: i64, pause: Duration) -> Result<(), Refused>;
 }
 
@@ -138,6 +160,20 @@ macro_rules! bank {
             }
 
             #[$zklock::zk_lock(
+                path = ["/accounts/{id}" for id in first..first + 40], timeout = "60s", locks = locks, transactional,
+                crate = $zklock
+            )]
+            async fn deposit_under_list(
+                locks: &$zklock::Locks,
+                first: u8,
+                to: u8,
+                pause: Duration,
+                #[tx] tx: &mut sqlx::$connection,
+            ) -> Result<(), Refused> {
+                add(tx, to, 1, pause).await
+            }
+
+            #[$zklock::zk_lock(
                 path = ["/accounts/{from}", "/accounts/{to}"], timeout = "60s", locks = locks, transactional,
                 crate = $zklock
             )]
@@ -156,6 +192,10 @@ macro_rules! bank {
             impl Bank for crate::versions::$version::$name {
                 async fn deposit(&self, to: u8, pause: Duration) -> Result<(), Refused> {
                     deposit(&self.locks, to, pause).await
+                }
+
+                async fn deposit_under_list(&self, first: u8, to: u8, pause: Duration) -> Result<(), Refused> {
+                    deposit_under_list(&self.locks, first, to, pause).await
                 }
 
                 async fn transfer(&self, from: u8, to: u8, cents: i64, pause: Duration) -> Result<(), Refused> {

@@ -40,6 +40,7 @@ async fn work<B: Bank>() -> Outcome {
     match env::var(TASK)?.as_str() {
         "deposits" => contention::call::<B>(&env::var(DATABASE)?, &contention::DEPOSITS).await,
         "transfers" => contention::call::<B>(&env::var(DATABASE)?, &contention::TRANSFERS).await,
+        "lists" => contention::call::<B>(&env::var(DATABASE)?, &contention::LISTS).await,
         _ => count::<B>().await,
     }
 }

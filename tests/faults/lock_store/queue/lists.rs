@@ -9,8 +9,8 @@ use zklock_fixtures::{Outcome, soon, until};
 use zklock_testkit::Direction;
 
 use crate::long_lists::{behind_proxy, paths};
-/// The bytes of `/item-008`, with which the first group starts.
-const FIRST_OF_GROUP: &str = "2f6974656d2d303038";
+/// The bytes of `/item-001`, with which the first group starts.
+const FIRST_OF_GROUP: &str = "2f6974656d2d303031";
 
 #[tokio::test]
 async fn a_list_outlasts_a_stall_that_is_too_long_for_a_try() -> Outcome {
@@ -56,19 +56,19 @@ async fn a_stall_shortly_before_the_end_of_the_wait_is_reported_as_an_outage() -
     Err("no attempt has reported the outage".into())
 }
 
-/// One request for each path would take 90 s, and the groups take 4 s.
+/// One request for each path would take 5 minutes, and the groups take 2.7 s.
 #[tokio::test]
 async fn g13_a_list_ends_with_its_wait_although_its_paths_are_free() -> Outcome {
     let (_store, proxy, locks) = behind_proxy().await?;
     proxy.delay(Duration::from_millis(300), Direction::ToClient);
 
     let refusal =
-        soon("the end of the wait", locks.all(paths(300)).wait(Duration::from_secs(1)).acquire()).await;
+        soon("the end of the wait", locks.all(paths(1000)).wait(Duration::from_secs(1)).acquire()).await;
     assert!(matches!(refusal, Err(Error::Busy { .. } | Error::Unavailable { .. })), "{refusal:?}");
     until("the removals", async || locks.snapshot().deletes.pending == 0).await?;
 
     // No server has said that a path is taken.
-    let refusal = soon("the end of the try", locks.all(paths(300)).try_acquire()).await;
+    let refusal = soon("the end of the try", locks.all(paths(1000)).try_acquire()).await;
     assert!(matches!(refusal, Err(Error::Unavailable { .. })), "{refusal:?}");
     assert!(locks.snapshot().held.is_empty());
     Ok(())

@@ -1,7 +1,8 @@
 //! Decides how many paths of a list a call tries at once.
 //!
 //! One round trip for each path would make a long list slow. However, a group briefly holds the paths that follow
-//! a busy one, and wastes the requests for them. A group is therefore no larger than the series of grants before it.
+//! a busy one, and wastes the requests for them. After a list has met a busy path, a group is therefore no larger than
+//! the series of grants since that path.
 //!
 //! The lists of one `Locks` also share a limit, because the requests of other calls wait behind their groups. At that
 //! limit, a list requests its next path alone. Waiting instead would let a list that is not polled stop the others.
@@ -10,21 +11,22 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::error::Error;
 
-/// The number of paths that a call requests one by one, at its start and after a busy path.
+/// The shortest list that uses groups. A shorter list never holds a path that follows a busy one.
+const SHORTEST_LIST: usize = 10;
+
+/// The number of paths that a call requests one by one after a busy path.
 const SMALLEST_GROUP: usize = 8;
 
-/// The most paths in a group. A server should answer all of them within the time limit of one try. If it does not,
-/// the call requests its remaining paths one by one.
-const LARGEST_GROUP: usize = 64;
-
 /// The most paths in all groups of one `Locks`. This leaves room for other calls in each batch of a database or Redis.
-const MAX_TRIES: usize = 2 * LARGEST_GROUP;
+/// A server should answer all of them within the time limit of one try. If it does not, the call requests its
+/// remaining paths one by one.
+const MAX_TRIES: usize = 128;
 
 /// What a call has learned from its earlier groups.
 #[derive(Default)]
 pub(super) struct Groups {
     /// The index of the path at which the latest group has failed.
-    last_failure: usize,
+    last_failure: Option<usize>,
     /// The error of a try that has failed for another reason than a holder. Further tries would only burden the server.
     fault: Option<Error>,
 }
@@ -38,12 +40,12 @@ impl Groups {
         total: usize,
         in_flight: &'a AtomicUsize,
     ) -> Option<Group<'a>> {
-        let granted = next - self.last_failure;
-        if granted < SMALLEST_GROUP || self.fault.is_some() {
+        let largest = self.last_failure.map_or(MAX_TRIES, |failure| next - failure);
+        if total < SHORTEST_LIST || largest < SMALLEST_GROUP || self.fault.is_some() {
             return None;
         }
 
-        let wanted = granted.min(total - next).min(LARGEST_GROUP);
+        let wanted = largest.min(total - next);
         let size_beside = |others: usize| wanted.min(MAX_TRIES - others);
         let add = |others| (size_beside(others) > 1).then(|| others + size_beside(others));
         let others = in_flight.try_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
@@ -52,13 +54,14 @@ impl Groups {
 
     /// Records that a group has failed at the path with this `index`.
     pub(super) fn on_failure(&mut self, index: usize, error: Error) {
-        self.last_failure = index;
+        self.last_failure = Some(index);
         self.fault = Some(error).filter(|error| !matches!(error, Error::Busy { .. }));
     }
 
     /// Returns the error of the try for the path with this `index`, if the server has not answered that try.
     pub(super) fn outage_at(self, index: usize) -> Option<Error> {
-        self.fault.filter(|error| index == self.last_failure && matches!(error, Error::Unavailable { .. }))
+        self.fault
+            .filter(|error| Some(index) == self.last_failure && matches!(error, Error::Unavailable { .. }))
     }
 }
 
@@ -84,16 +87,17 @@ mod tests {
     }
 
     #[test]
-    fn groups_grow_with_the_series_of_grants() {
-        let sizes = [7, 8, 16, 128, 190, 199].map(|next| size(&Groups::default(), next));
-        assert_eq!(sizes, [None, Some(8), Some(16), Some(64), Some(10), None]);
+    fn a_long_list_starts_with_full_groups() {
+        let sizes = [1, 129, 198, 199].map(|next| size(&Groups::default(), next));
+        assert_eq!(sizes, [Some(128), Some(71), Some(2), None]);
+        assert!(Groups::default().start(1, 9, &AtomicUsize::new(0)).is_none());
     }
 
     #[test]
     fn a_busy_path_starts_a_new_series_and_another_error_ends_the_groups() {
         let mut groups = Groups::default();
         groups.on_failure(50, Error::for_test("busy"));
-        assert_eq!([50, 57, 58].map(|next| size(&groups, next)), [None, None, Some(8)]);
+        assert_eq!([50, 57, 58, 66].map(|next| size(&groups, next)), [None, None, Some(8), Some(16)]);
 
         groups.on_failure(60, Error::for_test("unavailable"));
         assert_eq!(size(&groups, 100), None);

@@ -69,7 +69,7 @@ pub trait FenceTable: Driver {
     /// Writes this call's fencing token to each of `rows`, in the given order, and returns for each
     /// row whether it accepted the token. `identity` is `None` if the call has joined its caller's
     /// transaction. A row is then skipped, and reported as `false`, if it may have been committed after that
-    /// transaction took its snapshot.
+    /// transaction took its snapshot. Otherwise the wait for a locked row obeys `Limits::row_wait`.
     fn advance_rows(
         connection: &mut Self::Connection,
         identity: Option<&Self::Identity>,

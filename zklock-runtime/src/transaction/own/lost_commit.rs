@@ -19,8 +19,8 @@ use crate::{
 /// How long one lookup waits for the transaction to end by itself.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How many fence rows a lookup reads at most. A longer list has no transaction locks, so it keeps its
-/// locks during the lookup, and no waiter can overwrite its rows.
+/// How many fence rows a lookup reads at most, because each read needs a connection. The rows are spread over a longer
+/// list, so that the next holder of a range of paths does not overwrite all of them.
 const MAX_ROWS: usize = 16;
 
 /// Finds out whether a COMMIT whose reply was lost took effect. Returns `None` if it is not even
@@ -46,7 +46,8 @@ pub(crate) async fn query_outcome<DB: Database>(running: &Arc<Running<DB>>) -> O
 }
 
 fn fence_rows<DB: Database>(running: &Running<DB>) -> Vec<Row> {
-    running.rows().take(MAX_ROWS).cloned().collect()
+    let step = running.rows().count().div_ceil(MAX_ROWS).max(1);
+    running.rows().step_by(step).cloned().collect()
 }
 
 /// Reads `rows` until one of them shows the outcome. The next holder of a path overwrites its fence

@@ -16,6 +16,7 @@
 //! makes its attempt even if the gate is taken.
 //!
 //! The transaction also inserts a [`Label`] row, which tells other processes who holds the lock.
+//! `path_rows` has the statements that differ between a short and a long list.
 
 use sha2::{Digest, Sha256};
 use sqlx::{
@@ -25,14 +26,14 @@ use sqlx::{
 };
 use sqlx_core::transaction::TransactionManager;
 
-use super::{Hex, IDENTIFY, ServerInfo, fence::insert_row, once, update};
+use super::{
+    Hex, IDENTIFY, ServerInfo, list, once,
+    path_rows::{self, Checks},
+};
 use crate::{
     background::clock::Tick,
     error::code::my,
-    store::{
-        mysql::{Label, SERVER, deciding, token},
-        sql::numbers,
-    },
+    store::mysql::{Label, SERVER, deciding, token},
     transaction::{
         driver::GUARD,
         fence_row::{Row, Stored},
@@ -48,8 +49,8 @@ impl TransactionLock for MySql {
         let &Attempt { targets, expected, limits, .. } = attempt;
         let settings = attempt.identity.settings(connection, limits).await?;
         let since = Tick::now();
-        let creation: String = targets.iter().filter(|target| target.is_new).map(create_rows).collect();
-        let start = format!("{settings}; {}{creation}", enter_gates(attempt));
+        let creation = path_rows::create(targets, |target| target.is_new);
+        let start = format!("{settings}{}; {}{creation}", path_rows::declare(targets), enter_gates(attempt));
 
         let mut rows = match lock(connection, &start, attempt).await {
             Err(error)
@@ -68,7 +69,7 @@ impl TransactionLock for MySql {
         {
             // This process has used the path before, but the path has no row in `zklock_path`. Either
             // the cleanup of old rows has deleted the row, or the earlier locks came from the queue.
-            let creation: String = targets.iter().map(create_rows).collect();
+            let creation = path_rows::create(targets, |_| true);
             rows = lock(connection, &format!("ROLLBACK; {creation}"), attempt).await?;
         }
 
@@ -83,14 +84,15 @@ impl TransactionLock for MySql {
         };
         let token = token.fencing(expected.ensemble, 0);
 
-        let mut updates = String::new();
+        let mut advanced = Vec::new();
         for (target, fence) in targets.iter().zip(fences) {
             let row = Row { token: token.to_bytes(), ..target.row.clone() };
             if !row.may_follow(&Stored::read(fence)?) {
                 return Ok(TakeOutcome::Refused);
             }
-            updates.extend(["; ", &update(&row)]);
+            advanced.push(row);
         }
+        let updates = path_rows::advance(&advanced);
 
         let origin = ServerInfo::read(status, since)?;
         *attempt.identity.origin.lock() = Some(origin.clone());
@@ -150,7 +152,7 @@ async fn write(
         let function = function.to_owned();
         let label =
             Label { connection: origin.connection, since, identity, function, ..Label::of(target.path) };
-        Hex(label.key().as_bytes()).to_string()
+        label.key()
     };
     let labels: Vec<_> = targets.iter().map(label).collect();
 
@@ -161,12 +163,13 @@ async fn write(
 
     // Unlike INSERT, REPLACE also needs the DELETE privilege. The pool's user may differ from the one that was checked
     // at connect. If it cannot delete the labels, the call uses the queue instead of failing after its body.
+    let values: Vec<_> = labels.iter().map(|label| format!("({})", Hex(label.as_bytes()))).collect();
     let text = format!(
-        "REPLACE INTO zklock_path (path) VALUES ({}); SAVEPOINT {GUARD}{updates}{claim}",
-        labels.join("), (")
+        "REPLACE INTO zklock_path (path) VALUES {}; SAVEPOINT {GUARD}; {updates}{claim}",
+        values.join(", ")
     );
     let begun = begin(connection, text).await;
-    *identity.delete_labels.lock() = delete_labels(&labels, origin.database.as_deref());
+    *identity.delete_labels.lock() = path_rows::delete_labels(&labels, origin.database.as_deref());
 
     match begun {
         // A duplicate key means that the idempotency key already has a record. The transaction is still
@@ -177,40 +180,6 @@ async fn write(
         }
         begun => begun.map(|()| once.is_some()),
     }
-}
-
-/// Returns the statements that delete `labels`. Each names one row, so that none scans the table. The table is
-/// qualified with `database`, because the user's function may switch to another database. A
-/// database name that is not ASCII is left out, because the connection's character set could change
-/// it.
-fn delete_labels(labels: &[String], database: Option<&str>) -> Vec<String> {
-    let database = database.filter(|name| name.is_ascii());
-    let prefix = database.map_or_default(|name| format!("`{}`.", name.replace('`', "``")));
-    let delete = |label| format!("DELETE FROM {prefix}zklock_path WHERE path = {label}");
-    labels.iter().map(delete).collect()
-}
-
-/// Returns the statements that create and commit the path's rows in `zklock_fence` and
-/// `zklock_path`, if they are missing.
-///
-/// A plain read looks for the rows first, because an INSERT of an existing row would wait for the
-/// holder of the path. If both rows exist, the transaction locks and writes nothing. Nothing is
-/// created if the database no longer contains the lock store, as during a restore. The plain read
-/// checks that too, and its metadata lock delays a TRUNCATE of `zklock_server` until the COMMIT.
-fn create_rows(Target { path, row, .. }: &Target<'_>) -> String {
-    let path = Hex(path.as_str().as_bytes());
-    let key = Hex(row.key.as_bytes());
-    format!(
-        "SET @zklock_new_fence = 0, @zklock_new_path = 0; COMMIT; \
-         SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION; \
-         SELECT f.path IS NULL, p.path IS NULL INTO @zklock_new_fence, @zklock_new_path FROM zklock_server s \
-         LEFT JOIN zklock_fence f ON f.path = {key} LEFT JOIN zklock_path p ON p.path = {path} \
-         WHERE s.only_row = 1 AND s.ensemble = {}; {}; \
-         INSERT IGNORE INTO zklock_path (path) SELECT {path} FROM DUAL WHERE @zklock_new_path = 1; \
-         COMMIT; ",
-        Hex(&row.ensemble),
-        insert_row(row, "@zklock_new_fence = 1"),
-    )
 }
 
 /// Runs the statements in `start`, begins a transaction and tries to lock the paths. The result is empty
@@ -224,10 +193,10 @@ async fn lock(
     let &Attempt { targets, expected, limits, .. } = attempt;
     let session = Hex(expected.session.as_bytes());
     let ensemble = Hex(&targets[0].row.ensemble);
-    let each = |separator, part: &dyn Fn(usize, Hex<'_>) -> String| {
-        let paths = targets.iter().map(|target| Hex(target.path.as_str().as_bytes()));
-        paths.enumerate().map(|(nth, path)| part(nth, path)).collect::<Vec<_>>().join(separator)
+    let decide = |target: &Target<'_>| {
+        format!("GET_LOCK({}, 0)", deciding(&ensemble, &Hex(target.path.as_str().as_bytes())))
     };
+    let Checks { joins, lacks_row, no_entries, lock_rows } = Checks::new(targets, expected);
 
     // The second COMMIT below is needed with `autocommit = 0`, where the first SELECT implicitly
     // begins a transaction. Without that COMMIT, MySQL would carry READ COMMITTED over to the
@@ -237,49 +206,23 @@ async fn lock(
     // lock there, which would block other lock holders from inserting into that table.
     //
     // `max_join_size` would count all entries of a long queue, although the query reads only the first.
+    let identify = IDENTIFY.replacen("SELECT", &format!("SELECT /*+ {} */", list::HINT), 1);
     let text = format!(
         "{start}SET @zklock_free = 0, @zklock_decides = {decide}; COMMIT; \
          SET TRANSACTION ISOLATION LEVEL READ COMMITTED; \
-         /*M! SET STATEMENT sql_big_selects = 1 FOR */ {IDENTIFY}, run, IF(server = {SERVER}, started, NULL) started, UUID_SHORT() id, {lacks_row} lacks_row, \
+         /*M! SET STATEMENT sql_big_selects = 1 FOR */ {identify}, run, IF(server = {SERVER}, started, NULL) started, UUID_SHORT() id, {lacks_row} lacks_row, \
          TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) now, \
          @zklock_free := @zklock_decides = 1 AND NOT ({lacks_row}) AND {no_entries} is_free \
-         FROM zklock_server JOIN zklock_session s ON s.id = {session} {path_rows} \
+         FROM zklock_server JOIN zklock_session s ON s.id = {session} {joins} \
          WHERE only_row = 1 AND ensemble = {ensemble}; \
          COMMIT; {isolation}START TRANSACTION; {lock_rows}; {release}",
         isolation = limits
             .isolation
             .map_or_default(|level| format!("SET TRANSACTION ISOLATION LEVEL {}; ", level.sql())),
-        decide = each(" AND ", &|_, path| format!("GET_LOCK({}, 0)", deciding(&ensemble, &path))),
+        decide = targets.iter().map(decide).collect::<Vec<_>>().join(" AND "),
         release = release_deciding(targets),
-        path_rows = each(" ", &|nth, path| format!("LEFT JOIN zklock_path p{nth} ON p{nth}.path = {path}")),
-        lacks_row = each(" OR ", &|nth, _| format!("p{nth}.path IS NULL")),
-        no_entries = each(" AND ", &|_, path| is_queue_empty(&path, &session, &expected.leaving)),
-        lock_rows = each("; ", &|nth, path| {
-            format!(
-                "SELECT ensemble, token, attempt, writer FROM zklock_path p JOIN zklock_fence f ON f.path = {} \
-                 WHERE @zklock_free = 1 AND p.path = {path} FOR UPDATE SKIP LOCKED",
-                Hex(targets[nth].row.key.as_bytes())
-            )
-        }),
     );
     raw_sql(AssertSqlSafe(text)).fetch_all(connection).await
-}
-
-/// Returns an expression that is true if the queue of `path` has no entries, apart from those of `session`
-/// that are `leaving`.
-///
-/// `NOT EXISTS` cannot prove that. MariaDB skips the subqueries of an interrupted statement without an error,
-/// and an occupied queue would then look empty (G1). This subquery always has a row, so it gives NULL
-/// only if it was skipped. `MIN(ticket)` would also read the deleted entries of other paths that a backup still sees.
-fn is_queue_empty(path: &Hex<'_>, session: &Hex<'_>, leaving: &[i64]) -> String {
-    let is_staying = match leaving {
-        [] => String::new(),
-        _ => format!(" AND (l.session <> {session} OR l.place NOT IN ({}))", numbers(leaving)),
-    };
-    format!(
-        "(SELECT l.path IS NULL FROM zklock_server one_row LEFT JOIN zklock_line l FORCE INDEX (PRIMARY) \
-         ON l.path = {path}{is_staying} WHERE one_row.only_row = 1 LIMIT 1)"
-    )
 }
 
 fn release_deciding(targets: &[Target<'_>]) -> String {
@@ -298,39 +241,4 @@ fn release_deciding(targets: &[Target<'_>]) -> String {
 /// this.
 async fn begin(connection: &mut MySqlConnection, text: String) -> sqlx::Result<()> {
     MySqlTransactionManager::begin(connection, Some(AssertSqlSafe(text).into_sql_str())).await
-}
-
-#[cfg(test)]
-mod tests {
-    use sqlx::Connection;
-    use zklock_testkit::MariaDb;
-
-    use super::*;
-
-    #[tokio::test]
-    #[cfg_attr(not(feature = "_all-tests"), ignore = "needs a server; run scripts/test")]
-    async fn g01_an_interrupted_check_does_not_report_an_occupied_queue_as_empty() {
-        let url = MariaDb::shared().await.unwrap().create_database("queue").await.unwrap();
-        let mut connection = MySqlConnection::connect(&url).await.unwrap();
-        let setup = "CREATE TABLE zklock_line (path varbinary(9) PRIMARY KEY, ticket int, session blob, place int); \
-                     CREATE TABLE zklock_server (only_row int PRIMARY KEY) SELECT 1 only_row; \
-                     INSERT INTO zklock_line VALUES ('/held', 1, 'ours', 7)";
-        raw_sql(setup).execute(&mut connection).await.unwrap();
-
-        for (leaving, expected) in [(&[][..], false), (&[8], false), (&[7], true)] {
-            let is_empty = is_queue_empty(&Hex(b"/held"), &Hex(b"ours"), leaving);
-            let text = format!("SELECT {is_empty}");
-            let row = raw_sql(AssertSqlSafe(text)).fetch_one(&mut connection).await.unwrap();
-            assert_eq!(row.get::<bool, _>(0), expected, "{is_empty}");
-
-            // `BENCHMARK` runs until the time limit, and raises no error.
-            let text = format!(
-                "SET STATEMENT max_statement_time = 0.1 FOR SELECT BENCHMARK(1 << 50, 1), {is_empty}"
-            );
-            match raw_sql(AssertSqlSafe(text)).fetch_all(&mut connection).await {
-                Ok(rows) => assert_eq!(rows[0].get::<Option<bool>, _>(1), None, "{is_empty}"),
-                Err(error) => assert_eq!(my::number(&error), Some(my::STATEMENT_TIMEOUT), "{error}"),
-            }
-        }
-    }
 }

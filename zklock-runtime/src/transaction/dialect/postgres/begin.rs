@@ -42,6 +42,7 @@ pub(super) async fn run(
         |isolation| isolation == Isolation::Serializable,
     );
     identity.by_index.store(limits.fenced && is_serializable, Ordering::Relaxed);
+    identity.limits_row_wait.store(limits.row_wait.is_some(), Ordering::Relaxed);
     *identity.origin.lock() = None;
     *identity.limits.lock() = PendingLimits::new(limits, connection);
     let guard = guard::prepare(identity, limits);
@@ -81,7 +82,7 @@ async fn take_shortcut(
     let Some(usual) = hint.usual() else { return Ok(false) };
 
     let call = function::call_text(identity, &identity.limits.lock(), row, None, None);
-    let then = format!("{}; {}", usual.assertion(&call), guard::SET);
+    let then = format!("{}; {}", usual.assertion(&format!("{call} AS result")), guard::SET);
     let checked = can_check_client(identity);
     let error = match send(connection, identity, limits, checked, Some(&then)).await {
         Ok(()) => {

@@ -1,9 +1,6 @@
 //! The PostgreSQL statements that maintain the fence table.
 
-use std::{
-    fmt::{self, Write},
-    sync::atomic::Ordering,
-};
+use std::{fmt, sync::atomic::Ordering};
 
 use sqlx::{
     AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _, postgres::PgRow, query, raw_sql,
@@ -143,25 +140,20 @@ impl FenceTable for Postgres {
         identity: Option<&Identity>,
         rows: &[&Row],
     ) -> sqlx::Result<Vec<bool>> {
-        if let Some(identity) = identity.filter(|_| rows.len() <= SHORT_LIST) {
+        let Some(first) = rows.first() else { return Ok(Vec::new()) };
+        // A limit would cost two more statements. If a row is locked, the call checks its rows before it begins again.
+        let may_wait = identity.is_none_or(|identity| !identity.limits_row_wait.load(Ordering::Relaxed));
+        if let Some(identity) = identity.filter(|_| may_wait && rows.len() <= SHORT_LIST) {
             return advance_each(connection, identity, rows).await;
         }
 
-        let keys = keys_of(rows.iter().copied());
-        let mut text = format!("SELECT -1, pg_advisory_xact_lock(key) {keys} WHERE {IS_SPLIT};");
-
-        // Each row has its own statement. A single UPDATE would lock the rows in the order of its
-        // plan, and could deadlock with a transaction that locks them in the order of the paths.
-        for (index, row) in rows.iter().enumerate() {
-            let Row { table, key, ensemble, token, attempt, writer, .. } = row;
-            let values: [&dyn fmt::Display; 5] =
-                [&Text(key), &Bytes(ensemble), &Bytes(token), &Bytes(attempt), &Bytes(writer)];
-            // Writing to a `String` cannot fail.
-            let _ = write!(text, "{} RETURNING {index};", row_write::update(table, &values));
-        }
-
+        let mut text = format!(
+            "SELECT -1, pg_advisory_xact_lock(key) {} WHERE {IS_SPLIT}; {}",
+            keys_of(rows.iter().copied()),
+            row_write::update_all(&first.table, rows, may_wait)
+        );
         if identity.is_some_and(|identity| identity.by_index.load(Ordering::Relaxed)) {
-            text = format!("SET LOCAL enable_seqscan = off; {text} SET LOCAL enable_seqscan TO DEFAULT");
+            text = format!("SET LOCAL enable_seqscan = off; {text}; SET LOCAL enable_seqscan TO DEFAULT");
         }
 
         let returned = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;

@@ -22,7 +22,8 @@ use sqlx::{
 };
 
 use super::{
-    Identity, ServerInfo, begin::FirstStep, fence::Text, guard, limits::PendingLimits, row_wait, start_time,
+    Identity, ServerInfo, begin::FirstStep, budget, fence::Text, guard, limits::PendingLimits, row_wait,
+    start_time,
 };
 use crate::{
     background::clock::Tick,
@@ -248,10 +249,17 @@ fn message(
     lock: Option<&Attempt<'_, Postgres>>,
     granted: Option<FencingToken>,
 ) -> String {
-    let text = call_text(identity, limits, row, lock, granted);
+    let mut call = call_text(identity, limits, row, lock, granted);
+    // A list that gets no shares is refused, and so goes to the queue. A transaction that begins again has returned
+    // its shares, and must take them again.
+    if let Some(shares @ 1..) = lock.map(|lock| budget::shares_for(lock.targets.len())) {
+        let has_shares = budget::try_shares(&shares.to_string());
+        call = format!("CASE WHEN {has_shares} THEN {call} ELSE '{{refused}}' END");
+    }
+
     let statement = or_null(&limits.values[0]);
     if lock.is_none() || granted.is_some() {
-        return format!("SELECT {text}; {}", guard::SET);
+        return format!("SELECT {call} AS result; {}", guard::SET);
     }
 
     // With `lock_keys`, the function has no limit of its own for a locked fence row, and its advisory lock
@@ -259,7 +267,7 @@ fn message(
     // lower value, so the last column sets the value that the function would have chosen.
     format!(
         "SELECT set_config('zklock.lock_timeout', current_setting('lock_timeout'), true), \
-         set_config('lock_timeout', '{ROW_WAIT_MILLIS}', true), {text}, set_config('lock_timeout', \
+         set_config('lock_timeout', '{ROW_WAIT_MILLIS}', true), {call} AS result, set_config('lock_timeout', \
          CASE WHEN nullif(current_setting('zklock.lock_timeout'), '0')::interval <= {statement}::interval \
          THEN current_setting('zklock.lock_timeout') \
          ELSE coalesce({statement}, current_setting('zklock.lock_timeout')) END, true); {}",
@@ -267,7 +275,7 @@ fn message(
     )
 }
 
-/// Returns the call of the function, with the alias `result`.
+/// Returns the call of the function.
 pub(super) fn call_text(
     identity: &Identity,
     limits: &PendingLimits,
@@ -320,8 +328,8 @@ pub(super) fn call_text(
     };
 
     let _ = match lock {
-        Some(lock) => write!(text, ", '{}') AS result", lock.wait.as_millis()),
-        None => write!(text, ", '{}') AS result", limits.row_wait.map_or(0, row_wait::millis)),
+        Some(lock) => write!(text, ", '{}')", lock.wait.as_millis()),
+        None => write!(text, ", '{}')", limits.row_wait.map_or(0, row_wait::millis)),
     };
     text
 }

@@ -70,9 +70,9 @@ const ATTEMPT_ROUND_TRIPS: u32 = 5;
 /// and this one.
 const USUAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The longest list of paths that takes transaction locks. On PostgreSQL, each path needs up to three
-/// advisory locks, and the server has room for 64 per connection by default.
-const MAX_PATHS: usize = 16;
+/// The longest list of paths that takes transaction locks. This limit keeps each message of an attempt under one
+/// megabyte. On PostgreSQL, a long list also needs shares of the `budget` for the server's lock table.
+const MAX_PATHS: usize = 250;
 
 /// The locks that a `transactional` call wants to take inside its transaction.
 pub(crate) struct TransactionLockRequest {
