@@ -49,6 +49,8 @@ pub(crate) enum Situation {
     TxJoin,
     /// A body has started under a long list.
     LongList,
+    /// A body has started under a list of 17 to 250 paths.
+    VeryLongList,
     /// A body has acquired a guard as an inner lock.
     KeptGuard,
     /// A body has gone on after a failed statement.

@@ -18,7 +18,7 @@ pub(crate) const HOST: usize = 0;
 pub(crate) const GUEST: usize = 1;
 
 /// The number of a row in `accounts`, and of the path that guards that row.
-pub(crate) type Account = u8;
+pub(crate) type Account = u16;
 
 /// The accounts whose paths are read-write locks. The paths that no constant here names are fair mutexes.
 pub(crate) const READ_WRITE: [Account; 2] = [4, 5];
@@ -33,10 +33,14 @@ pub(crate) const FIRST_PRIVATE: Account = 10;
 pub(crate) const FIRST_COUNTER: Account = 22;
 /// The accounts from which the long lists are drawn.
 pub(crate) const LISTED: Range<Account> = 32..ACCOUNTS;
-pub(crate) const ACCOUNTS: Account = 56;
+pub(crate) const ACCOUNTS: Account = 32 + MOST_PATHS;
+/// How many paths the application's transaction, or a list with transaction locks, can have.
+pub(crate) const MOST_PATHS: Account = 250;
 
 /// How many paths a long list has at least.
 pub(crate) const LONG_LIST: usize = 10;
+/// How many paths a list has at least if its transaction locks need a share of PostgreSQL's budget.
+pub(crate) const VERY_LONG_LIST: usize = 17;
 /// The value of `retry` in the annotated functions.
 pub(crate) const RETRIES: usize = 2;
 

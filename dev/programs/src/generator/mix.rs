@@ -1,6 +1,8 @@
 //! Chooses the features of a round, and how often its programs use each.
 
-use crate::language::{Account, Form, Kind, LISTED, Step};
+use std::ops::Range;
+
+use crate::language::{Account, FIRST_COUNTER, Form, Kind, LISTED, MOST_PATHS, Step};
 use crate::random::Random;
 use crate::setups::{Dialect, Setup};
 
@@ -18,7 +20,8 @@ pub(super) struct Mix {
     pub(super) retries: u64,
     /// The chance that an inner function has neither a `wait` nor a `timeout`.
     pub(super) default_waits: u64,
-    pub(super) has_long_lists: bool,
+    /// The accounts from which the long lists are drawn. The range is empty if the round has no such lists.
+    pub(super) listed: Range<Account>,
     /// Whether one program starts in the middle of another's body, and asks for one of its locks.
     pub(super) has_guest: bool,
     /// The chance that an exclusive lock has `transactional(unfenced)`.
@@ -71,8 +74,12 @@ impl Mix {
         }
 
         // In a long list, the contended paths can have any position.
-        if mix.has_long_lists {
-            let listed = Vec::from_iter(LISTED);
+        if !mix.listed.is_empty() {
+            if mix.forms.contains(&Form::Begin) {
+                // The application's transaction must also have room for the paths that no list has.
+                mix.listed.end = mix.listed.end.min(LISTED.end - FIRST_COUNTER);
+            }
+            let listed = Vec::from_iter(mix.listed.clone());
             mix.shared_mutexes.iter_mut().for_each(|account| *account = random.pick(&listed));
         }
         mix
@@ -151,6 +158,7 @@ impl Mix {
         ];
         // Programs that wait for each other's locks seldom meet at rows, and only mutexes have private paths.
         let has_only_mutexes = meets_at_rows && random.percent(75);
+        let listed = if random.percent(15) { random.pick(&[24, 24, 60, MOST_PATHS]) } else { 0 };
 
         Self {
             theme: Theme::None,
@@ -162,7 +170,7 @@ impl Mix {
             keys: if meets_at_rows { random.pick(&[30, 70]) } else { random.pick(&[0, 30, 70]) },
             retries: random.pick(&[0, 60]),
             default_waits: random.pick(&[0, 40]),
-            has_long_lists: random.percent(15),
+            listed: LISTED.start..LISTED.start + listed,
             has_guest: random.percent(25),
             unfenced: random.pick(&[0, 0, 50]),
             isolation: random.pick(&[0, 0, 0, 70]),

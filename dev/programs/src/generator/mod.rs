@@ -12,8 +12,8 @@ use self::mix::{Mix, Theme};
 use crate::exclusions::{Position, RoundFeatures};
 use crate::interpreter::functions::can_run;
 use crate::language::{
-    Account, Call, Cancel, CommitIf, FIRST_PRIVATE, Form, GUEST, HOST, Isolation, Kind, LISTED, LONG_LIST,
-    Loss, OnError, READ_WRITE, Round, SEMAPHORES, Spelling, Step, UNFAIR,
+    Account, Call, Cancel, CommitIf, FIRST_PRIVATE, Form, GUEST, HOST, Isolation, Kind, LONG_LIST, Loss,
+    OnError, READ_WRITE, Round, SEMAPHORES, Spelling, Step, UNFAIR,
 };
 use crate::random::Random;
 use crate::setups::{LOCK_WAIT_TIMEOUT, Setup};
@@ -251,7 +251,10 @@ impl Generator {
         let (kind, account) = self.lock(repeats);
         call.kind = kind;
         call.paths.push(account);
-        if self.mix.has_long_lists && matches!(kind, Kind::Mutex | Kind::Unfair) && self.random.percent(40) {
+        if !self.mix.listed.is_empty()
+            && matches!(kind, Kind::Mutex | Kind::Unfair)
+            && self.random.percent(40)
+        {
             self.lengthen(&mut call.paths);
         } else if self.random.percent(15) {
             call.paths.push(self.path(kind));
@@ -291,8 +294,10 @@ impl Generator {
 
     /// Makes `paths` a long list in a random order.
     fn lengthen(&mut self, paths: &mut Vec<Account>) {
-        let length = LONG_LIST + self.random.index(12);
-        let mut others: Vec<_> = LISTED.filter(|account| !paths.contains(account)).collect();
+        let longest = self.mix.listed.len();
+        let any_length = LONG_LIST + self.random.index(longest - LONG_LIST);
+        let length = if self.random.percent(10) { longest } else { any_length };
+        let mut others: Vec<_> = self.mix.listed.clone().filter(|account| !paths.contains(account)).collect();
         while paths.len() < length {
             let account = others.swap_remove(self.random.index(others.len()));
             paths.insert(self.random.index(paths.len() + 1), account);
@@ -331,7 +336,7 @@ impl Generator {
     }
 
     fn private_mutex(&mut self) -> Account {
-        FIRST_PRIVATE + 3 * self.program + self.random.pick(&[0, 1, 2])
+        FIRST_PRIVATE + 3 * Account::from(self.program) + self.random.pick(&[0, 1, 2])
     }
 
     /// Makes most bodies use their lock, and adds the conflicts in the database that the mix asks for.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Generator;
 use super::mix::Theme;
 use crate::exclusions::Position;
-use crate::language::{Call, FIRST_PRIVATE, Form, Isolation, Kind, LONG_LIST, Spelling, Step};
+use crate::language::{Account, Call, FIRST_PRIVATE, Form, Isolation, Kind, LONG_LIST, Spelling, Step};
 use crate::victim;
 
 impl Generator {
@@ -102,7 +102,7 @@ impl Generator {
         if self.random.percent(self.mix.keys) {
             // The programs of one instance make the same request, whose key the inner calls of others may have too.
             call.key = Some(self.random.pick(&[0, 3]) + self.program % 2);
-            call.paths = vec![FIRST_PRIVATE + 3 * (self.program % 2)];
+            call.paths = vec![FIRST_PRIVATE + 3 * Account::from(self.program % 2)];
         }
         if self.random.percent(self.mix.without_lock) {
             call.paths.clear();

@@ -15,7 +15,7 @@ use crate::database::{Connection, Pool};
 use crate::exclusions::{Owner, Setback, Severity, uses_callers_connection};
 use crate::history::{Answer, Effect, EffectKind, Failure, Outcome, Replay, ScopeId, Situation, Tick};
 use crate::language::{
-    Call, Cancel, CommitIf, Form, Isolation, LONG_LIST, OnError, Spelling, Step, contains,
+    Call, Cancel, CommitIf, Form, Isolation, LONG_LIST, OnError, Spelling, Step, VERY_LONG_LIST, contains,
 };
 use crate::rules::Refusal;
 use crate::setups::Dialect;
@@ -334,6 +334,7 @@ impl Running {
         let situations = [
             (Situation::TxJoin, call.spelling == Spelling::TxJoin),
             (Situation::LongList, call.paths.len() >= LONG_LIST),
+            (Situation::VeryLongList, call.paths.len() >= VERY_LONG_LIST),
             (Situation::WithoutLock, call.form.calls_zklock() && !call.takes_lock()),
             (Situation::Takeover, is_inner_lock && context.position.owner == Some(Owner::Application)),
             (Situation::HeldAtBegin, is_inner_lock && has_snapshot),

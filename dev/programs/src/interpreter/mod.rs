@@ -204,7 +204,7 @@ impl Context {
             }
             Step::Count(counter) | Step::TryCount(counter) => {
                 // A separate transaction usually has its own counters, or it would only wait for its caller.
-                let account = FIRST_COUNTER + 2 * self.position.independence + counter;
+                let account = FIRST_COUNTER + Account::from(2 * self.position.independence + counter);
                 match tx
                     .query("UPDATE accounts SET balance = balance + 1 WHERE id = $1", &[account.into()])
                     .await
