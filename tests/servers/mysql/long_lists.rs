@@ -125,6 +125,7 @@ mod mariadb {
         for setup in [
             "SET sql_safe_updates = 1, sql_select_limit = 1, max_join_size = 30",
             "SET NAMES latin1, sql_mode = 'ANSI,NO_BACKSLASH_ESCAPES' /*M! ',EMPTY_STRING_IS_NULL' */",
+            "SET sql_mode = 'ANSI' /*M! ',ORACLE' */",
         ] {
             let url = database().await?;
             let (_, restricted) = user(&url, "SELECT, INSERT, UPDATE, DELETE, CREATE").await?;

@@ -2,12 +2,14 @@
 //!
 //! Each path takes up to three advisory locks. All connections keep their locks in one table of a fixed size, and
 //! any transaction fails with "out of shared memory" while that table is full. The server reserves 64 entries for
-//! each connection by default, which is enough for [`PATHS_PER_SHARE`] paths. For each further such number of paths,
-//! a transaction needs a *share* of a budget. A share is an advisory lock too, so all processes use one budget, and
-//! the end of a transaction returns its shares.
+//! each connection by default, which is enough for [`PATHS_PER_SHARE`] paths. Transactions with more paths have a budget
+//! of half of the table, and two checks keep them within it:
 //!
-//! The budget is half of `max_connections * max_locks_per_transaction`. Advisory locks belong to a database, so each
-//! database of a server has that budget. No grant depends on a share.
+//! - `pg_locks` must show room. That count covers all databases of the server, but a burst of calls would pass it together.
+//! - The transaction needs a *share* for each further [`PATHS_PER_SHARE`] paths, which a burst cannot evade. A share is an
+//!   advisory lock too, so it counts only within its database, and the end of the transaction returns it.
+//!
+//! No grant depends on the budget.
 
 use crate::transaction::joined::sql_transaction::{DynTransaction, SqlError};
 
@@ -17,37 +19,46 @@ pub(crate) const PATHS_PER_SHARE: usize = 16;
 /// The first key of each share's advisory lock, which spells `zklo`. The second key is the share's number.
 const KEY: i32 = 2_053_860_463;
 
-/// The setting in which [`reserve`] records how many paths the transaction's shares allow.
+/// The setting in which [`reserve`] records how many paths the budget allows the transaction.
 pub(super) const ALLOWED_PATHS: &str = "zklock.allowed_paths";
+
+/// An SQL expression for the number of entries in the budget.
+const ENTRIES: &str =
+    "current_setting('max_connections')::int4 * current_setting('max_locks_per_transaction')::int4 / 2";
 
 /// Returns the number of shares that a transaction needs for `paths` paths.
 pub(crate) fn shares_for(paths: usize) -> usize {
     paths.saturating_sub(1) / PATHS_PER_SHARE
 }
 
-/// Returns an SQL condition that tries to take `shares` shares, and is true if the transaction then has that many.
+/// Returns an SQL condition that is true if the budget has room, and the transaction has got `shares` shares.
 /// It never waits. If it is false, the transaction keeps the shares that it has got.
 pub(super) fn try_shares(shares: &str) -> String {
     let entries_per_share = 3 * PATHS_PER_SHARE + 1;
     format!(
-        "(SELECT count(*) FROM (SELECT FROM (SELECT generate_series(1, current_setting('max_connections')::int4 \
-         * current_setting('max_locks_per_transaction')::int4 / 2 / {entries_per_share}) AS share) budget \
-         WHERE pg_try_advisory_xact_lock({KEY}, share) LIMIT {shares}) taken) = {shares}"
+        "CASE WHEN (SELECT count(*) FROM pg_locks WHERE locktype = 'advisory') < {ENTRIES} THEN \
+         (SELECT count(*) FROM (SELECT FROM (SELECT generate_series(1, {ENTRIES} / {entries_per_share}) AS share) budget \
+         WHERE pg_try_advisory_xact_lock({KEY}, share) LIMIT {shares}) taken) = {shares} END"
     )
 }
 
-/// Tries to give the application's transaction the shares for `paths` paths in all, and returns whether it has them.
+/// Tries to get the application's transaction room for `paths` paths in all, and returns whether it has that room.
+/// Unless it `needs_shares`, only the count of `pg_locks` decides.
 ///
-/// Such a transaction adds paths over time and cannot return a share. Several of them could therefore use up the
-/// budget, and then wait for each other. Share 0 prevents that, because it lets one transaction finish in any case.
-pub(crate) async fn reserve(tx: &mut dyn DynTransaction, paths: usize) -> Result<bool, SqlError> {
+/// Such transactions add paths over time, so several of them could use up the budget and then all wait for it.
+/// Share 0 lets one of them at a time exceed the budget.
+pub(crate) async fn reserve(
+    tx: &mut dyn DynTransaction,
+    paths: usize,
+    needs_shares: bool,
+) -> Result<bool, SqlError> {
     let text = format!(
         "SELECT set_config('{ALLOWED_PATHS}', $2::text, true) AS value \
          WHERE CASE WHEN {} THEN true ELSE pg_try_advisory_xact_lock({KEY}, 0) END",
         try_shares("$1::text::int4")
     );
-    let shares = shares_for(paths);
-    let allowed = (shares + 1) * PATHS_PER_SHARE;
+    let allowed = (shares_for(paths) + 1) * PATHS_PER_SHARE;
+    let shares = if needs_shares { shares_for(paths) } else { 0 };
     Ok(tx.query(&text, &[&shares.to_string(), &allowed.to_string()]).await?.is_some())
 }
 

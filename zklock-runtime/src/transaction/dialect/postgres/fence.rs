@@ -147,8 +147,12 @@ impl FenceTable for Postgres {
             return advance_each(connection, identity, rows).await;
         }
 
+        // The transaction that has a row also has its advisory lock, so that lock needs the same limit as the row.
+        let limit = if may_wait { "usual" } else { "'1'" };
         let mut text = format!(
-            "SELECT -1, pg_advisory_xact_lock(key) {} WHERE {IS_SPLIT}; {}",
+            "SELECT -1, set_config('lock_timeout', {limit}, true), pg_advisory_xact_lock(key), \
+             set_config('lock_timeout', usual, true) {}, \
+             (SELECT current_setting('lock_timeout') AS usual OFFSET 0) setting WHERE {IS_SPLIT}; {}",
             keys_of(rows.iter().copied()),
             row_write::update_all(&first.table, rows, may_wait)
         );
