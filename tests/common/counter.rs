@@ -12,10 +12,10 @@ use zklock::{Locks, zk_lock};
 use zklock_fixtures::{
     Outcome, Problem,
     child::{Child, hear, say},
+    process::{DATABASE, MODE, SESSION},
 };
 
 use super::Database;
-use crate::process::{DATABASE, MODE, SESSION};
 
 type Connection = <Database as sqlx::Database>::Connection;
 

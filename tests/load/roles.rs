@@ -1,9 +1,8 @@
 use std::env;
 
-use zklock_fixtures::{Outcome, child::ROLE};
+use zklock_fixtures::{Outcome, child::ROLE, counting};
 
 use crate::{
-    counters,
     processes::{crowd, transfers},
     transaction_locks,
 };
@@ -15,7 +14,7 @@ fn child() -> Outcome {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
         match role.as_str() {
-            "count" => counters::child().await,
+            "count" => counting::child().await,
             "crowd" => crowd::wait().await,
             "forms" => transaction_locks::child().await,
             "transfer" => transfers::child().await,

@@ -11,15 +11,11 @@ mod moving;
 mod moving_stores;
 mod old_fence_rows;
 mod pools;
-#[path = "../common/process.rs"]
-mod process;
 mod production;
 mod retry_loop;
 mod roles;
 mod spring;
 mod sqlx_test;
-#[path = "../common/store.rs"]
-mod store;
 mod tenant_jobs;
 mod tenants;
 mod workers;

@@ -7,14 +7,11 @@ use zklock::{Error, Locks, zk_lock};
 use zklock_fixtures::{
     Outcome, Problem,
     child::{Child, hear, say},
+    process::{DATABASE, MODE, Process, URL, tables},
+    shared_store::Store,
     size, soon,
 };
 use zklock_testkit::ZooKeeper;
-
-use crate::{
-    process::{DATABASE, MODE, Process, URL, tables},
-    store::Store,
-};
 
 const SESSION: Duration = Duration::from_secs(30);
 

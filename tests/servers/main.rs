@@ -1,5 +1,4 @@
-//! Tests of what is particular to one server, and of servers as operators and providers run them: with changed
-//! settings, restricted roles, restores and clusters.
+//! Tests that need a special server, setting or role, such as a cluster, a restored database or a restricted login.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -7,9 +6,6 @@
 mod mysql;
 #[cfg(feature = "_all-tests")]
 mod postgres;
-#[path = "../common/process.rs"]
-#[cfg(feature = "_all-tests")]
-mod process;
 #[cfg(feature = "_all-tests")]
 mod redis;
 #[cfg(feature = "_all-tests")]

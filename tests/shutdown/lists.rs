@@ -1,9 +1,7 @@
 //! `close` with lists of paths.
 
 use zklock::Error;
-use zklock_fixtures::{Outcome, World, queued, soon};
-
-use crate::free_paths::wait_until_free;
+use zklock_fixtures::{Outcome, World, lists::wait_until_free, queued, soon};
 
 zklock_fixtures::on_every_store! {
     closing_ends_holders_and_waiters_of_lists

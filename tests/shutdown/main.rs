@@ -6,13 +6,8 @@ mod closing;
 #[cfg(feature = "_all-tests")]
 mod commit_work;
 mod draining;
-#[path = "../common/runtime_end.rs"]
-#[cfg(feature = "_all-tests")]
-mod ending;
 #[cfg(feature = "_all-tests")]
 mod flush;
-#[path = "../common/lists.rs"]
-mod free_paths;
 #[cfg(feature = "_all-tests")]
 mod graceful;
 mod lists;

@@ -3,10 +3,12 @@
 use std::{sync::mpsc, thread, time::Duration};
 
 use tokio::runtime::{Handle, Runtime};
-use zklock_fixtures::{Outcome, PATIENCE, World, queued, with_long_limits};
+use zklock_fixtures::{
+    Outcome, PATIENCE, World, queued,
+    runtime_end::{LIMIT, PATH, Scene, end, runtimes},
+    with_long_limits,
+};
 use zklock_testkit::Direction;
-
-use crate::ending::{LIMIT, PATH, Scene, end, runtimes};
 
 macro_rules! on_each_server {
     ($($store:ident),+) => {$(

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use zklock_fixtures::{DropAt, Outcome, Random, World, poll_times, until};
-
-use crate::free_paths::wait_until_free;
+use zklock_fixtures::{DropAt, Outcome, Random, World, lists::wait_until_free, poll_times, until};
 
 zklock_fixtures::on_every_store! {
     g08_a_list_dropped_at_any_poll_leaves_nothing

@@ -3,17 +3,12 @@
 #![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "../../common/lists.rs"]
-mod free_paths;
 #[cfg(feature = "_all-tests")]
 mod idle_runtimes;
 mod lists_of_plain_locks;
 #[cfg(feature = "_all-tests")]
 #[path = "cases/mariadb.rs"]
 mod mariadb;
-#[cfg(feature = "_all-tests")]
-#[path = "../../common/mariadb.rs"]
-mod mariadb_server;
 mod plain_locks;
 #[cfg(feature = "_all-tests")]
 #[path = "cases/postgres.rs"]

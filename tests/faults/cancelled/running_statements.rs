@@ -6,9 +6,10 @@ use zklock::{
     sqlx::{Executor as _, MySqlConnection},
     zk_lock,
 };
-use zklock_fixtures::with_long_limits;
-
-use crate::mariadb_server::{database, eventually, pool_with, sql};
+use zklock_fixtures::{
+    mariadb::{database, eventually, pool_with, sql},
+    with_long_limits,
+};
 
 #[zk_lock(path = "/orders/1", locks = locks, transactional)]
 async fn run(locks: &Locks, statements: &'static str, #[tx] tx: &mut MySqlConnection) -> Result<()> {

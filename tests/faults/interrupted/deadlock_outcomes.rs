@@ -8,10 +8,11 @@ use zklock::{
     Locks,
     sqlx::{MySqlConnection, MySqlPool, query, raw_sql},
 };
-use zklock_fixtures::PATIENCE;
+use zklock_fixtures::{
+    PATIENCE,
+    mariadb::{Outcomes, eventually},
+};
 use zklock_testkit::MariaDb;
-
-use crate::mariadb_server::{Outcomes, eventually};
 
 /// Lets two calls deadlock, and returns the victim's outcome. Each body runs `before` first. The victim
 /// runs `after` before it returns the deadlock.

@@ -8,8 +8,6 @@ mod autocommit;
 mod deadlock_outcomes;
 #[path = "cases/mariadb.rs"]
 mod mariadb;
-#[path = "../../common/mariadb.rs"]
-mod mariadb_server;
 #[path = "cases/postgres.rs"]
 mod postgres;
 mod reconnecting;

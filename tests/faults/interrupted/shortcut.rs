@@ -6,10 +6,12 @@ use zklock::{
     sqlx::{Executor as _, MySqlConnection, MySqlPool, Row as _},
     zk_lock,
 };
-use zklock_fixtures::{PATIENCE, soon, with_long_limits};
+use zklock_fixtures::{
+    PATIENCE,
+    mariadb::{database, eventually, pool_with, sql},
+    soon, with_long_limits,
+};
 use zklock_testkit::Proxy;
-
-use crate::mariadb_server::{database, eventually, pool_with, sql};
 
 /// Only the shared message has this text.
 const SHORTCUT: &str = "IF(ROW_COUNT() = 1 AND CONNECTION_ID()";

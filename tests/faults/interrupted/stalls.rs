@@ -7,9 +7,10 @@ use zklock::{
     Error, Locks,
     sqlx::{MySqlConnection, MySqlPool, Row as _, raw_sql},
 };
-use zklock_fixtures::PATIENCE;
-
-use crate::mariadb_server::{database, eventually, pool_with, sql};
+use zklock_fixtures::{
+    PATIENCE,
+    mariadb::{database, eventually, pool_with, sql},
+};
 
 /// Replaces `zklock_server` by a view that stalls a connection whose `LAST_INSERT_ID()` is 1 until its time limit.
 /// Unlike `SLEEP`, `BENCHMARK` raises no error when it is interrupted.

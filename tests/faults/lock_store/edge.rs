@@ -8,10 +8,12 @@ use std::{
 
 use tokio::task::{JoinSet, LocalSet};
 use zklock::{Error, LostReason};
-use zklock_fixtures::{Outcome, Random, SOON, patient, queued, size, soon};
+use zklock_fixtures::{
+    Outcome, Random, SOON,
+    lock_server::{Server, on_each_server},
+    patient, queued, size, soon,
+};
 use zklock_testkit::{Direction, Proxy};
-
-use crate::server::{Server, on_each_server};
 
 /// Runs several pairs of processes. In each pair the holder is cut off from the server, in one or
 /// both directions, while the other process waits. The holder's `is_held` must turn false before

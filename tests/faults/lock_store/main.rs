@@ -9,13 +9,9 @@
 mod blocking_calls;
 mod causes;
 mod edge;
-#[path = "../../common/runtime_end.rs"]
-mod ending;
 mod errors;
 mod health;
 mod jobs;
-#[path = "../../common/long_lists.rs"]
-mod long_lists;
 #[path = "cases/mariadb.rs"]
 mod mariadb;
 mod mysql;
@@ -26,8 +22,6 @@ mod redis;
 mod refusals;
 mod roles;
 mod runtime_end;
-#[path = "../../common/lock_server.rs"]
-mod server;
 #[cfg(target_os = "linux")]
 mod thread_limit;
 mod zookeeper;

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use zklock::{Acl, Error, Locks, sqlx};
 use zklock_fixtures::{
-    Outcome, Problem, SOON, TryUntilAnswered, chroot, patient, queued,
+    Outcome, Problem, SOON, TryUntilAnswered, chroot,
+    lock_server::{Server, on_each_server},
+    patient, queued,
     shop::{Then, any_store},
     soon, until,
 };
@@ -14,7 +16,6 @@ use zklock_testkit::{Direction, Proxy, ZooKeeper};
 use crate::{
     mariadb,
     postgres::{self, Shop},
-    server::{Server, on_each_server},
 };
 
 #[tokio::test]

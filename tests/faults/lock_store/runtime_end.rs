@@ -6,10 +6,11 @@ use std::{
 };
 
 use tokio::{runtime::Builder, time::timeout};
-use zklock_fixtures::{Outcome, World, queued};
+use zklock_fixtures::{
+    Outcome, World, queued,
+    runtime_end::{LIMIT, PATH, Scene, end, runtimes},
+};
 use zklock_testkit::Direction;
-
-use crate::ending::{LIMIT, PATH, Scene, end, runtimes};
 
 #[test]
 fn g13_a_new_runtime_does_not_renew_the_limit_of_an_ending_one() -> Outcome {

@@ -1,8 +1,6 @@
-use zklock_fixtures::{Outcome, size};
+use zklock_fixtures::{Outcome, counting::count, shared_store::Store, size};
 
-use crate::{counters::count, store::Store};
-
-on_every_shared_store! {
+zklock_fixtures::on_every_shared_store! {
     g02_a_killed_process_neither_loses_nor_doubles_a_count
 }
 

@@ -1,15 +1,16 @@
 use std::time::{Duration, Instant};
 
 use zklock::{Lock, sqlx};
-use zklock_fixtures::{Outcome, TryUntilAnswered, child::Child, soon};
+use zklock_fixtures::{
+    Outcome, TryUntilAnswered,
+    child::Child,
+    process::{DATABASE, MODE, Process, SESSION, URL, tables},
+    shared_store::{Storage, Store},
+    soon,
+};
 use zklock_testkit::Signal;
 
-use crate::{
-    process::{DATABASE, MODE, Process, SESSION, URL, tables},
-    store::{Storage, Store},
-};
-
-on_every_shared_store! {
+zklock_fixtures::on_every_shared_store! {
     g08_the_lock_of_a_killed_process_is_freed_by_its_session_timeout
     g08_the_permit_of_a_killed_process_is_freed_by_its_session_timeout
     closing_hands_over_without_waiting_for_the_session_timeout

@@ -6,11 +6,11 @@ use tokio::task::JoinSet;
 use zklock_fixtures::{
     Outcome, SOON,
     child::{Child, hear, say},
-    patient, soon, until,
+    patient,
+    process::URL,
+    soon, until,
 };
 use zklock_testkit::{Signal, ZooKeeper};
-
-use crate::process::URL;
 
 const HELD: usize = 3_000;
 

@@ -18,16 +18,13 @@ use zklock::{
 use zklock_fixtures::{
     Outcome, Problem,
     child::{Child, hear, say},
+    process::{DATABASE, MODE, Process, SESSION, URL},
+    shared_store::{Storage, Store},
     until,
 };
 use zklock_testkit::{Direction, Proxy, Signal, send_signal};
 
-use crate::{
-    process::{DATABASE, MODE, Process, SESSION, URL},
-    store::{Storage, Store},
-};
-
-on_every_shared_store! {
+zklock_fixtures::on_every_shared_store! {
     a_killed_leader_is_replaced_after_its_session_timeout
     a_paused_leader_writes_nothing_when_it_resumes
 }
@@ -36,10 +33,10 @@ on_every_shared_store! {
 mod cut_off {
     use super::a_disconnected_leader_stops_before_the_next_term_begins;
 
-    on_every_shared_store! { zookeeper: ZooKeeper, a_disconnected_leader_stops_before_the_next_term_begins }
-    on_every_shared_store! { postgres: Postgres, a_disconnected_leader_stops_before_the_next_term_begins }
-    on_every_shared_store! { mariadb: MariaDb, a_disconnected_leader_stops_before_the_next_term_begins }
-    on_every_shared_store! { redis: Redis, a_disconnected_leader_stops_before_the_next_term_begins }
+    zklock_fixtures::on_every_shared_store! { zookeeper: ZooKeeper, a_disconnected_leader_stops_before_the_next_term_begins }
+    zklock_fixtures::on_every_shared_store! { postgres: Postgres, a_disconnected_leader_stops_before_the_next_term_begins }
+    zklock_fixtures::on_every_shared_store! { mariadb: MariaDb, a_disconnected_leader_stops_before_the_next_term_begins }
+    zklock_fixtures::on_every_shared_store! { redis: Redis, a_disconnected_leader_stops_before_the_next_term_begins }
 }
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
@@ -152,21 +149,19 @@ async fn a_disconnected_leader_stops_before_the_next_term_begins(store: Store) -
     stage.had_one_leader_at_a_time(3).await
 }
 
-impl Process {
-    #[zk_lock(path = "/indexer", timeout = "60s", locks = self.locks, transactional)]
-    async fn step(&self, #[tx] tx: &mut PgConnection, #[guard] guard: &Guard) -> Result<(), Problem> {
-        Ok(insert(tx, guard.fencing_token()).await?)
-    }
+#[zk_lock(path = "/indexer", timeout = "60s", locks = process.locks, transactional)]
+async fn step(process: &Process, #[tx] tx: &mut PgConnection, #[guard] guard: &Guard) -> Result<(), Problem> {
+    Ok(insert(tx, guard.fencing_token()).await?)
+}
 
-    /// Sends SIGSTOP to this process in the middle of a step. Its locked fence row blocks the next
-    /// leader's first step until `timeout` expires, which must therefore exceed the session timeout.
-    #[zk_lock(path = "/indexer", timeout = "8s", locks = self.locks, transactional)]
-    async fn stop_in_a_step(&self, #[tx] tx: &mut PgConnection, #[guard] guard: &Guard) -> Outcome {
-        say("stops");
-        send_signal(std::process::id(), Signal::Stop)?;
-        loop {
-            insert(tx, guard.fencing_token()).await?;
-        }
+/// Sends SIGSTOP to this process in the middle of a step. Its locked fence row blocks the next
+/// leader's first step until `timeout` expires, which must therefore exceed the session timeout.
+#[zk_lock(path = "/indexer", timeout = "8s", locks = process.locks, transactional)]
+async fn stop_in_a_step(process: &Process, #[tx] tx: &mut PgConnection, #[guard] guard: &Guard) -> Outcome {
+    say("stops");
+    send_signal(std::process::id(), Signal::Stop)?;
+    loop {
+        insert(tx, guard.fencing_token()).await?;
     }
 }
 
@@ -192,18 +187,18 @@ pub(crate) async fn child() -> Outcome {
         let (process, stops) = (process.clone(), stops.swap(false, Ordering::Relaxed));
         async move {
             say("leads");
-            for step in 0.. {
+            for number in 0.. {
                 if is_fenced {
-                    process.step().await?;
+                    step(&process).await?;
                 } else {
                     insert(&mut *process.pool.acquire().await?, term.fencing_token()).await?;
                 }
-                if step == 0 {
+                if number == 0 {
                     say("works");
                 }
                 if stops {
                     tokio::task::spawn_blocking(hear).await??;
-                    process.stop_in_a_step().await?;
+                    stop_in_a_step(&process).await?;
                 }
                 tokio::time::sleep(Duration::from_millis(25)).await;
             }

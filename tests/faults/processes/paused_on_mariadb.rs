@@ -12,10 +12,11 @@ use zklock::{
     sqlx::{MySqlConnection, raw_sql},
     zk_lock,
 };
-use zklock_fixtures::PATIENCE;
+use zklock_fixtures::{
+    PATIENCE,
+    mariadb::{database, eventually, is_transaction_lock, pool_with, service, sql},
+};
 use zklock_testkit::{Signal, send_signal};
-
-use crate::mariadb_server::{database, eventually, is_transaction_lock, pool_with, service, sql};
 
 /// The environment variable that turns the test into the paused process.
 const PAUSED_AT: &str = "ZKLOCK_TEST_PAUSED_AT";

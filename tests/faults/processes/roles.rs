@@ -3,13 +3,12 @@ use std::env;
 use zklock_fixtures::{
     Outcome,
     child::{ROLE, hear, say},
+    counting,
+    process::{MODE, Process},
     soon,
 };
 
-use crate::{
-    counters, forms, hoard, jobs, leading, once,
-    process::{MODE, Process},
-};
+use crate::{forms, hoard, jobs, leading, once};
 
 #[test]
 #[ignore = "the entry point of a child process"]
@@ -18,7 +17,7 @@ fn child() -> Outcome {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
         match role.as_str() {
-            "count" => counters::child().await,
+            "count" => counting::child().await,
             "hoard" => hoard::child().await,
             "hold" => hold().await,
             "job" => jobs::child().await,

@@ -17,10 +17,12 @@ use zklock::{
     sqlx::{PgConnection, PgPool, postgres::PgPoolOptions},
     zk_lock,
 };
-use zklock_fixtures::{PATIENCE, soon};
+use zklock_fixtures::{
+    PATIENCE,
+    hosted::{connect, database, error_of, in_memory, touch},
+    soon,
+};
 use zklock_testkit::{Postgres, wait_until};
-
-use crate::hosted::{connect, database, error_of, in_memory, touch};
 
 const BRIEFLY: Duration = Duration::from_millis(300);
 

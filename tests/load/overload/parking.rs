@@ -8,9 +8,7 @@ use zklock::{
     Error, Locks,
     sqlx::{PgConnection, Postgres, pool::PoolConnection, postgres::PgPoolOptions},
 };
-use zklock_fixtures::{Outcome, PATIENCE, empty, soon, until};
-
-use crate::hosted::in_memory;
+use zklock_fixtures::{Outcome, PATIENCE, empty, hosted::in_memory, soon, until};
 
 /// A pool of one connection, which is in use, and three holders that occupy its slots.
 struct Full {

@@ -6,9 +6,11 @@ use std::{future::poll_fn, pin::pin, time::Duration};
 
 use futures_util::{FutureExt as _, future::try_join_all};
 use zklock::Error;
-use zklock_fixtures::{Outcome, until};
-
-use crate::long_lists::{behind_proxy, paths};
+use zklock_fixtures::{
+    Outcome,
+    lists::{behind_proxy, paths},
+    until,
+};
 
 /// The bytes of `/item-`, in hexadecimal as a statement has them.
 const ANY_PATH: &str = "2f6974656d2d";

@@ -1,5 +1,6 @@
 //! Plain locks with many waiters or paths.
 
+mod herd;
 mod lists;
 mod polling;
 mod scale;

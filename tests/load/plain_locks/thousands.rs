@@ -3,9 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use tokio::task::JoinSet;
-use zklock_fixtures::{Outcome, Register, TryUntilAnswered, patient, queued, size, soon, until};
-
-use crate::server::{Server, on_each_server};
+use zklock_fixtures::{
+    Outcome, Register, TryUntilAnswered,
+    lock_server::{Server, on_each_server},
+    patient, queued, size, soon, until,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g09_a_thousand_waiters_of_one_path_are_all_served() -> Outcome {

@@ -1,13 +1,13 @@
 //! Two processes increment one counter, and neither loses an update.
 
-use zklock_fixtures::{Outcome, size};
-
-use crate::{
-    counters::{Entry, count},
-    store::Store,
+use zklock_fixtures::{
+    Outcome,
+    counting::{Entry, count},
+    shared_store::Store,
+    size,
 };
 
-on_every_shared_store! {
+zklock_fixtures::on_every_shared_store! {
     g09_two_processes_count_exactly_and_in_order
     g01_two_processes_count_exactly_without_a_fence
     g01_two_processes_count_exactly_with_an_unfair_lock_and_no_fence

@@ -14,14 +14,12 @@ use zklock::{Guard, Locks, LocksBuilder};
 use zklock_fixtures::{
     Outcome, SOON,
     child::{Child, hear, say},
-    queued, size, until,
+    process::{ROUNDS, SESSION, URL},
+    queued,
+    shared_store::Store,
+    size, until,
 };
 use zklock_testkit::{Folder, MySql, Proxy, Request, ZooKeeper};
-
-use crate::{
-    process::{ROUNDS, SESSION, URL},
-    store::Store,
-};
 
 const PROCESSES: usize = 4;
 const PATH: &str = "/busy";
@@ -50,8 +48,8 @@ async fn g09_thousands_of_waiters_of_several_processes_are_served_in_order() -> 
     Ok(())
 }
 
-on_every_shared_store! { postgres: Postgres, g09_a_thousand_waiters_cost_each_process_one_connection_and_few_queries }
-on_every_shared_store! { mariadb: MariaDb, g09_a_thousand_waiters_cost_each_process_one_connection_and_few_queries }
+zklock_fixtures::on_every_shared_store! { postgres: Postgres, g09_a_thousand_waiters_cost_each_process_one_connection_and_few_queries }
+zklock_fixtures::on_every_shared_store! { mariadb: MariaDb, g09_a_thousand_waiters_cost_each_process_one_connection_and_few_queries }
 
 #[tokio::test]
 #[ignore = "needs MySQL; run scripts/test --mysql"]

@@ -14,15 +14,12 @@ use zklock::{
 use zklock_fixtures::{
     Outcome, Problem, Random,
     child::{Child, say},
+    process::{DATABASE, Process, SESSION, URL},
+    shared_store::Store,
     size,
 };
 
-use crate::{
-    process::{DATABASE, Process, SESSION, URL},
-    store::Store,
-};
-
-on_every_shared_store! {
+zklock_fixtures::on_every_shared_store! {
     g10_transfers_in_both_directions_neither_stall_nor_lose_money
 }
 
@@ -77,28 +74,26 @@ async fn g10_transfers_in_both_directions_neither_stall_nor_lose_money(store: St
     Ok(())
 }
 
-impl Process {
-    #[zk_lock(
-        path = ["/accounts/{from}", "/accounts/{to}"], timeout = "60s", wait = wait, locks = self.locks, transactional
-    )]
-    async fn transfer(
-        &self,
-        from: i64,
-        to: i64,
-        cents: i64,
-        wait: Option<Duration>,
-        #[tx] tx: &mut PgConnection,
-    ) -> Result<(), Problem> {
-        sqlx::query("INSERT INTO moves DEFAULT VALUES").execute(&mut *tx).await?;
-        for (account, change) in [(from, -cents), (to, cents)] {
-            // The read and the write are separate, so only the locks prevent lost updates.
-            let text = "SELECT cents FROM accounts WHERE id = $1";
-            let before: i64 = sqlx::query_scalar(text).bind(account).fetch_one(&mut *tx).await?;
-            let text = "UPDATE accounts SET cents = $2 WHERE id = $1";
-            sqlx::query(text).bind(account).bind(before + change).execute(&mut *tx).await?;
-        }
-        Ok(())
+#[zk_lock(
+    path = ["/accounts/{from}", "/accounts/{to}"], timeout = "60s", wait = wait, locks = process.locks, transactional
+)]
+async fn transfer(
+    process: &Process,
+    from: i64,
+    to: i64,
+    cents: i64,
+    wait: Option<Duration>,
+    #[tx] tx: &mut PgConnection,
+) -> Result<(), Problem> {
+    sqlx::query("INSERT INTO moves DEFAULT VALUES").execute(&mut *tx).await?;
+    for (account, change) in [(from, -cents), (to, cents)] {
+        // The read and the write are separate, so only the locks prevent lost updates.
+        let text = "SELECT cents FROM accounts WHERE id = $1";
+        let before: i64 = sqlx::query_scalar(text).bind(account).fetch_one(&mut *tx).await?;
+        let text = "UPDATE accounts SET cents = $2 WHERE id = $1";
+        sqlx::query(text).bind(account).bind(before + change).execute(&mut *tx).await?;
     }
+    Ok(())
 }
 
 /// Runs in a child process. Each task makes transfers until the time is up, and at least one.
@@ -117,7 +112,7 @@ pub(crate) async fn child() -> Outcome {
                 // passed.
                 let wait = (task % 5 == 0 && moved > 0).then_some(Duration::from_millis(20));
                 let asked = Instant::now();
-                match process.transfer(account()?, account()?, 7, wait).await {
+                match transfer(&process, account()?, account()?, 7, wait).await {
                     Ok(()) => moved += 1,
                     Err(Problem::Lock(Error::Busy { .. }))
                         if wait.is_some_and(|wait| asked.elapsed() >= wait) => {}

@@ -4,13 +4,13 @@ use zklock::{
     Locks,
     sqlx::{self, Pool, pool::PoolOptions},
 };
-use zklock_fixtures::{Outcome, Problem};
+use zklock_fixtures::{
+    Outcome, Problem,
+    shop::stock::{paths, settle},
+};
 use zklock_testkit::Proxy;
 
-use super::{
-    Connection, Database, TIMEOUTS,
-    stock::{open_in_memory, paths, settle},
-};
+use super::{Connection, Database, Shop, TIMEOUTS};
 
 /// The further requests that are allowed for each timeout in the check of the fence rows.
 ///
@@ -21,7 +21,7 @@ const REQUESTS_PER_TIMEOUT: u64 = 7;
 
 #[tokio::test]
 async fn the_longest_list_is_fenced_in_a_few_round_trips() -> Outcome {
-    let shop = open_in_memory().await?;
+    let shop = Shop::in_memory().await?;
     settle(&shop, paths(1), "creates the tables").await?;
     let proxy = Proxy::start(&shop.url).await?;
     // The server counts the timeouts of each connection separately.

@@ -6,8 +6,6 @@ mod mariadb {
 
     mod early_connection;
     mod long_lists;
-    #[path = "../../common/stock.rs"]
-    mod stock;
 
     type Database = sqlx::MySql;
     type Connection = sqlx::MySqlConnection;
@@ -24,8 +22,6 @@ mod postgres {
 
     mod early_connection;
     mod long_lists;
-    #[path = "../../common/stock.rs"]
-    mod stock;
 
     type Database = sqlx::Postgres;
     type Connection = sqlx::PgConnection;

@@ -3,9 +3,7 @@
 
 use std::env;
 
-use zklock_fixtures::Outcome;
-
-use crate::process::DATABASE;
+use zklock_fixtures::{Outcome, process::DATABASE};
 
 pub(crate) async fn child() -> Outcome {
     let url = env::var(DATABASE)?;

@@ -10,7 +10,6 @@ mod innodb_costs;
 mod live_guards;
 mod lost_transaction;
 mod moved_calls;
-#[path = "../../common/read_committed.rs"]
 mod read_committed;
 mod refused_calls;
 mod rules;

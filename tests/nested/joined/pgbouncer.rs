@@ -2,12 +2,9 @@
 //! different server connection.
 
 use zklock::sqlx;
-
-use self::pooler::{create, pool};
+use zklock_fixtures::pgbouncer::{create, pool};
 
 mod joining;
-#[path = "../../common/pgbouncer.rs"]
-mod pooler;
 mod two_writers;
 #[path = "../../common/writers.rs"]
 mod writers;

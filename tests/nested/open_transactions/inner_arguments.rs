@@ -10,7 +10,7 @@ use zklock::{
 };
 use zklock_fixtures::{Outcome, Problem};
 
-use super::{Connection, Database, Shop, stock::open_in_memory};
+use super::{Connection, Database, Shop};
 
 type Called = Result<(), Problem>;
 
@@ -65,7 +65,7 @@ async fn no_connection(locks: &Locks) -> Called {
 
 #[tokio::test]
 async fn g04_a_lock_is_kept_for_every_spelling_of_the_connection() -> Outcome {
-    let shop = open_in_memory().await?;
+    let shop = Shop::in_memory().await?;
     let mut released = Vec::new();
     macro_rules! check {
         ($locks:ident, $tx:ident: $($call:expr),* $(,)?) => {$(

@@ -10,8 +10,6 @@ mod inner;
 mod inner_failures;
 mod joined_endings;
 mod sharing;
-#[path = "../../common/stock.rs"]
-mod stock;
 mod timeouts;
 mod transaction;
 mod two_writers;

@@ -11,8 +11,6 @@ mod inner_arguments;
 mod inner_failures;
 mod joined_endings;
 mod sharing;
-#[path = "../../common/stock.rs"]
-mod stock;
 mod timeouts;
 mod transaction;
 mod two_writers;

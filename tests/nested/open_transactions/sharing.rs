@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use tokio::{sync::Notify, time::sleep};
 use zklock::{Error, Locks, sqlx, zk_lock};
-use zklock_fixtures::{Outcome, Pause, Problem, pause, queued, soon};
-
-use super::{
-    Connection,
-    stock::{change, changes, open, open_in_memory, settle},
-    transaction::in_transaction,
+use zklock_fixtures::{
+    Outcome, Pause, Problem, pause, queued,
+    shop::stock::{change, changes, settle},
+    soon,
 };
+
+use super::{Connection, Shop, transaction::in_transaction};
 
 #[zk_lock(path = "/shelves/{name}", locks = locks, read, transactional(unfenced))]
 async fn read(locks: &Locks, name: &str, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
@@ -33,7 +33,7 @@ async fn count(tx: &mut Connection) -> Result<i64, Problem> {
 
 #[tokio::test]
 async fn g04_a_reader_waits_for_the_commit_of_a_writer_that_has_returned() -> Outcome {
-    let shop = open_in_memory().await?;
+    let shop = Shop::in_memory().await?;
     shop.run("CREATE TABLE changes (amount integer)").await?;
     let locks = &shop.locks;
     assert_eq!(read(locks, "a").await?, 0, "a reader needs no fence table");
@@ -95,7 +95,7 @@ async fn under_permit(
 async fn g13_the_wait_for_a_key_leaves_the_body_its_whole_timeout() -> Outcome {
     const FIRST_ATTEMPT: Duration = Duration::from_secs(8);
     let ask = async |form: &str, limit: Duration| {
-        let shop = open(4).await?;
+        let shop = Shop::with_stock(4).await?;
         settle(&shop, ["/tables".to_owned()].into_iter(), "tables").await?;
         let call = async |path, limit, here| {
             let keyed = shop.locks.mutex(path).timeout(limit).once("export", "key");

@@ -4,11 +4,14 @@ use std::time::Duration;
 
 use tokio::sync::Barrier;
 use zklock::{Error, Locks, zk_lock};
-use zklock_fixtures::{Outcome, Problem, patient, soon, until};
+use zklock_fixtures::{
+    Outcome, Problem, patient,
+    shop::stock::{PATH, change, changes},
+    soon, until,
+};
 
 use super::{
     Connection, Shop,
-    stock::{PATH, change, changes, open},
     transaction::{in_transaction, open_writer},
 };
 
@@ -26,7 +29,7 @@ async fn try_once(locks: &Locks, key: u32, #[tx] _tx: &mut Connection) -> Result
 
 #[tokio::test]
 async fn g13_a_try_does_not_wait_for_the_transaction_of_an_earlier_holder() -> Outcome {
-    let shop = open(4).await?;
+    let shop = Shop::with_stock(4).await?;
     let locks = in_memory(&shop).await?;
     let attempt = |path: &str| locks.mutex(path).wait(Duration::ZERO);
     try_once(&locks, 1).await?;
@@ -36,7 +39,7 @@ async fn g13_a_try_does_not_wait_for_the_transaction_of_an_earlier_holder() -> O
 
     let assert_busy =
         |result| assert!(matches!(result, Err(Problem::Lock(Error::Busy { .. }))), "{result:?}");
-    assert_busy(soon("a try", attempt("/seat").transaction(change)).await);
+    assert_busy(soon("a try", attempt("/seat").transaction(change::<Connection>)).await);
     let body = async |tx: &mut Connection| {
         assert_busy(attempt("/seat").transaction_on(&mut *tx, change).await);
         change(tx).await
@@ -54,7 +57,7 @@ async fn g13_a_try_does_not_wait_for_the_transaction_of_an_earlier_holder() -> O
 #[tokio::test]
 async fn g10_a_holder_lets_the_waiters_that_occupy_its_pool_go_first() -> Outcome {
     for connections in [1, 2] {
-        let shop = open(connections).await?;
+        let shop = Shop::with_stock(connections).await?;
         let _spare = if connections == 2 { Some(shop.pool.acquire().await?) } else { None };
         let (locks, is_exhausted) = (&shop.locks, Barrier::new(2));
         let take = async |tx: &mut Connection| {
@@ -66,7 +69,7 @@ async fn g10_a_holder_lets_the_waiters_that_occupy_its_pool_go_first() -> Outcom
         let order = in_transaction(locks, take);
         let restock = async {
             is_exhausted.wait().await;
-            locks.mutex(PATH).function("restock").transaction(change).await
+            locks.mutex(PATH).function("restock").transaction(change::<Connection>).await
         };
         let (order, restock) = soon("both calls", Box::pin(async { tokio::join!(order, restock) })).await;
         order?;
@@ -82,7 +85,7 @@ async fn audit(locks: &Locks, #[tx] tx: &mut Connection) -> Result<(), Problem> 
 
 #[tokio::test]
 async fn requires_new_on_an_exhausted_pool_names_the_cause() -> Outcome {
-    let Shop { locks, .. } = &open(1).await?;
+    let Shop { locks, .. } = &Shop::with_stock(1).await?;
     let error =
         locks.mutex(PATH).transaction(async |_: &mut Connection| audit(locks).await).await.unwrap_err();
     assert!(

@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use zklock::{Error, sqlx};
-use zklock_fixtures::{Outcome, Problem, soon};
+use zklock_fixtures::{
+    Outcome, Problem,
+    shop::stock::{PATH, change},
+    soon,
+};
 
 use super::{
-    Connection, Database, WAIT_LIMIT,
-    stock::{PATH, change, open},
+    Connection, Database, Shop, WAIT_LIMIT,
     transaction::{in_transaction, open_writer},
 };
 
@@ -17,7 +20,7 @@ async fn wait_limit(connection: &mut Connection) -> Result<i64, Problem> {
 
 #[tokio::test]
 async fn g13_the_wait_at_a_fence_row_outlasts_the_timeout_and_ends_as_busy() -> Outcome {
-    let shop = open(4).await?;
+    let shop = Shop::with_stock(4).await?;
     let _writer = open_writer(&shop.pool, PATH).await?;
 
     let wait = Duration::from_secs(6);
@@ -28,7 +31,7 @@ async fn g13_the_wait_at_a_fence_row_outlasts_the_timeout_and_ends_as_busy() -> 
             "{result:?}"
         );
     };
-    assert_busy(soon("`Busy`", Box::pin(lock().transaction(change))).await);
+    assert_busy(soon("`Busy`", Box::pin(lock().transaction(change::<Connection>))).await);
 
     // On SQLite, the open writer would already keep the outer transaction from starting.
     if <Database as sqlx::Database>::NAME != "SQLite" {

@@ -6,10 +6,12 @@ use zklock::{
     sqlx::{self, MySqlConnection, MySqlPool, mysql::MySqlPoolOptions},
     zk_lock,
 };
-use zklock_fixtures::{PATIENCE, log};
+use zklock_fixtures::{
+    PATIENCE,
+    hosted::{error_of, in_memory},
+    log,
+};
 use zklock_testkit::{MariaDb, Proxy, Request};
-
-use crate::postgres::hosted::{error_of, in_memory};
 
 #[zk_lock(path = "/payments", once(name = "pay", key = "{key}", skip(body)), locks = locks, transactional)]
 async fn pay(locks: &Locks, key: u32, body: &'static str, #[tx] tx: &mut MySqlConnection) -> Result<()> {

@@ -25,8 +25,6 @@ mod prepared_statements;
 mod restore;
 mod results;
 mod second_connection;
-#[path = "../../common/mariadb.rs"]
-mod server;
 mod settings;
 mod shortcut;
 mod transactions;
@@ -34,9 +32,10 @@ mod wakeups;
 
 use anyhow::Result;
 use zklock::sqlx;
-use zklock_fixtures::empty::mariadb as empty_database;
-
-use self::server::{Outcomes, database, eventually, is_transaction_lock, pool_of, pool_with, service, sql};
+use zklock_fixtures::{
+    empty::mariadb as empty_database,
+    mariadb::{Outcomes, database, eventually, is_transaction_lock, pool_of, pool_with, service, sql},
+};
 
 type Database = sqlx::MySql;
 type Connection = sqlx::MySqlConnection;

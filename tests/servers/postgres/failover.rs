@@ -4,10 +4,12 @@
 use std::time::Duration;
 
 use zklock::Error;
-use zklock_fixtures::{Outcome, Problem, queued, soon, until};
+use zklock_fixtures::{
+    Outcome, Problem,
+    process::{Process, tables},
+    queued, soon, until,
+};
 use zklock_testkit::{Postgres, Proxy};
-
-use crate::process::{Process, tables};
 
 /// Long enough that the old holder still considers its lock held after the failover.
 const SESSION: Duration = Duration::from_mins(10);

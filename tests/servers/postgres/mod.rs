@@ -5,7 +5,7 @@ mod failover;
 mod first_records;
 mod function;
 mod holders;
-pub(crate) mod hosted;
+mod hosted;
 mod implicit_casts;
 mod location;
 mod lock_store;
@@ -21,8 +21,6 @@ mod search_paths;
 mod settings;
 mod shortcut;
 mod snapshots;
-mod start_time;
-mod triggers;
 mod unread_replies;
 
 use zklock::{

@@ -2,8 +2,6 @@
 
 mod addresses;
 mod cluster;
-#[path = "../../common/redis.rs"]
-mod connections;
 mod errors;
 mod job_records;
 mod load;
@@ -12,7 +10,7 @@ mod sentinel;
 mod single_server;
 mod waiting_period;
 
-use self::connections::{FAILOVER, at, check_error, expect_error, lock_once, patient};
+use zklock_fixtures::redis::{FAILOVER, at, check_error, expect_error, lock_once, patient};
 
 /// The commands that the manual tells users to grant.
 const COMMANDS: &str = "+@hash +@sortedset +@pubsub +@scripting +@connection +info +time";

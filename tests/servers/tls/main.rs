@@ -8,8 +8,6 @@ mod logins;
 mod mysql;
 mod postgres;
 mod redis;
-#[path = "../../common/redis.rs"]
-mod redis_connections;
 mod zookeeper;
 mod zookeeper_rotation;
 

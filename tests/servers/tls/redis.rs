@@ -3,10 +3,12 @@
 use std::{env, fs, process::Command, time::Duration};
 
 use zklock::Locks;
-use zklock_fixtures::{Outcome, SOON, soon, until};
+use zklock_fixtures::{
+    Outcome, SOON,
+    redis::{at, expect_error, lock_once, patient},
+    soon, until,
+};
 use zklock_testkit::{Certificates, Folder, Redis, RedisCluster};
-
-use crate::redis_connections::{at, expect_error, lock_once, patient};
 
 /// Returns the options for the authority and the client certificate in `files`.
 fn options(files: &Certificates) -> String {

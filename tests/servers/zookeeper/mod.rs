@@ -1,7 +1,6 @@
 //! Tests of ZooKeeper: its nodes, settings and ensemble ids, its TTL locks, and Apache Curator.
 
 mod curator;
-mod herd;
 mod id_copy;
 mod queue;
 mod settings;

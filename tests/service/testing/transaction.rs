@@ -189,10 +189,21 @@ async fn every_spelling_works_whichever_store_owns_the_fence_table() -> Outcome 
         locks.mutex("/shelves/3").acquire().await?.release().await?;
 
         assert_eq!(orders(&mut connection).await?, [1, 2, 3, 4, 5]);
-        let rows = sqlx::raw_sql("SELECT 1 FROM zklock_fence WHERE path LIKE '/shelves/%'");
-        assert!(rows.fetch_all(&mut *connection).await.unwrap_or_default().is_empty());
+        if has_owner || has_fence_table(&mut connection).await? {
+            let rows = "SELECT count(*) FROM zklock_fence WHERE path LIKE '/shelves/%'";
+            assert_eq!(shop::number(&mut *connection, rows).await?, 0);
+        }
     }
     Ok(())
+}
+
+async fn has_fence_table(connection: &mut Connection) -> sqlx::Result<bool> {
+    let tables = match DATABASE {
+        "PostgreSQL" => "pg_tables WHERE tablename",
+        "MySQL" => "information_schema.tables WHERE table_schema = database() AND table_name",
+        _ => "sqlite_master WHERE name",
+    };
+    Ok(shop::number(connection, &format!("SELECT count(*) FROM {tables} = 'zklock_fence'")).await? > 0)
 }
 
 #[tokio::test]

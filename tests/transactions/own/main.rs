@@ -27,6 +27,8 @@ mod shared_holders;
 #[path = "cases/sqlite.rs"]
 mod sqlite;
 #[cfg(feature = "_all-tests")]
+mod start_time;
+#[cfg(feature = "_all-tests")]
 mod statement_limit;
 #[cfg(feature = "_all-tests")]
 mod usage;

@@ -3,9 +3,7 @@
 use std::error::Error as _;
 
 use zklock::{SqlTransaction as _, is_retryable};
-use zklock_fixtures::empty;
-
-use crate::libraries::Library;
+use zklock_fixtures::{empty, libraries::Library};
 
 const LIBRARIES: [Library; 6] = [
     Library::Sqlx,

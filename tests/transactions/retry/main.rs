@@ -4,8 +4,6 @@
 #![allow(clippy::unwrap_used)]
 
 mod drivers;
-#[path = "../../common/libraries.rs"]
-mod libraries;
 #[path = "cases/mariadb.rs"]
 mod mariadb;
 mod mysql;

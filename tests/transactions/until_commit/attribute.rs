@@ -4,11 +4,9 @@ use anyhow::Result;
 use diesel_async::{AsyncConnection as _, AsyncPgConnection};
 use sea_orm::{ConnectionTrait as _, DatabaseTransaction, TransactionTrait as _};
 use zklock::{Error, Guard, Locks, zk_lock};
+use zklock_fixtures::libraries::{Library, client};
 
-use crate::{
-    libraries::{Library, client},
-    world::World,
-};
+use crate::world::World;
 
 const ADD: &str = "UPDATE counter SET n = n + 1";
 

@@ -4,11 +4,9 @@ use anyhow::{Result, ensure};
 use sea_orm::{DatabaseTransaction, TransactionTrait as _};
 use tokio_postgres::Transaction;
 use zklock::{SqlTransaction, zk_lock};
+use zklock_fixtures::libraries::{Library, client};
 
-use crate::{
-    libraries::{Library, client},
-    world::World,
-};
+use crate::world::World;
 
 /// Adds one to the counter in a way that loses an update if two calls overlap.
 async fn increment(mut tx: impl SqlTransaction) -> Result<()> {

@@ -1,12 +1,9 @@
 //! The limits on the time and on the advisory locks of a transaction.
 
 use zklock::{Error, Locks};
-use zklock_fixtures::log;
+use zklock_fixtures::{libraries::Library, log};
 
-use crate::{
-    libraries::Library,
-    world::{LONG, World, lock, try_lock},
-};
+use crate::world::{LONG, World, lock, try_lock};
 
 #[tokio::test]
 async fn g06_a_default_timeout_does_not_shorten_the_limit_of_an_earlier_lock() {

@@ -6,8 +6,6 @@ mod attribute;
 mod concurrent;
 mod hidden_commit;
 mod joined;
-#[path = "../../common/libraries.rs"]
-mod libraries;
 mod limits;
 #[path = "../../../examples/recipes/sql_transaction.rs"]
 mod own_type;
@@ -25,7 +23,7 @@ macro_rules! suite {
     (@cases $library:ident, $($case:ident)*) => {$(
         #[tokio::test]
         async fn $case() {
-            let world = crate::world::World::new(crate::libraries::Library::$library);
+            let world = crate::world::World::new(zklock_fixtures::libraries::Library::$library);
             crate::suite::$case(world.await).await;
         }
     )*};

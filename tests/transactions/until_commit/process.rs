@@ -8,12 +8,10 @@ use std::{
 };
 
 use zklock::SqlTransaction as _;
+use zklock_fixtures::libraries::Library::{Deadpool, Diesel, OldSqlx, SeaOrm, Sqlx, TokioPostgres};
 use zklock_testkit::{Signal, send_signal};
 
-use crate::{
-    libraries::Library::{Deadpool, Diesel, OldSqlx, SeaOrm, Sqlx, TokioPostgres},
-    world::{World, builder},
-};
+use crate::world::{World, builder};
 
 const SETTINGS: &str = "ZKLOCK_TEST_HOLDER";
 const READY: &str = "the child holds the lock";

@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use sqlx::{Connection as _, PgConnection};
 use zklock::{Error, Locks, zk_lock};
+use zklock_fixtures::libraries::Library;
 
-use crate::{
-    libraries::Library,
-    world::{World, lock, try_lock},
-};
+use crate::world::{World, lock, try_lock};
 
 #[zk_lock(path = "/a", wait = "20s", locks = locks, transactional)]
 async fn joined(locks: &Locks, #[tx(join)] _tx: &mut PgConnection) -> Result<(), Error> {

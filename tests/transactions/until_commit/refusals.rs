@@ -2,12 +2,9 @@
 
 use sqlx::{MySqlPool, PgConnection, PgPool, Pool, SqlitePool, Transaction};
 use zklock::{Database, Error, Locks, SqlTransaction, zk_lock};
-use zklock_fixtures::{Outcome, empty, soon};
+use zklock_fixtures::{Outcome, empty, libraries::Library, soon};
 
-use crate::{
-    libraries::Library,
-    world::{World, builder, lock},
-};
+use crate::world::{World, builder, lock};
 
 #[tokio::test]
 async fn g04_a_transaction_on_mariadb_is_refused() -> Outcome {

@@ -3,12 +3,10 @@
 use anyhow::Result;
 use sqlx::{PgConnection, PgPool};
 use zklock::{Error, Locks, SqlTransaction, zk_lock};
+use zklock_fixtures::libraries::Library;
 use zklock_testkit::Postgres;
 
-use crate::{
-    libraries::Library,
-    world::{World, builder, lock},
-};
+use crate::world::{World, builder, lock};
 
 const RESULT: &str = "paid 5 € 🎉";
 

@@ -4,10 +4,13 @@ use std::sync::{Arc, Mutex};
 
 use sqlx::{PgConnection, PgPool};
 use zklock::{Error, Event, Locks, Observer, SqlError, SqlTransaction, zk_lock};
-use zklock_fixtures::{Pause, pause, soon, until};
+use zklock_fixtures::{
+    Pause,
+    libraries::{Library, Tx, client},
+    pause, soon, until,
+};
 
 use crate::{
-    libraries::{Library, Tx, client},
     own_type::UnitOfWork,
     suite::contend,
     world::{World, builder, lock, try_lock},

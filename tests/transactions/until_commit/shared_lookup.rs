@@ -6,12 +6,13 @@ use anyhow::Result;
 use tokio::sync::Notify;
 use tokio_postgres::Transaction;
 use zklock::{Error, Locks, zk_lock};
-use zklock_fixtures::{PATIENCE, soon};
-
-use crate::{
+use zklock_fixtures::{
+    PATIENCE,
     libraries::{Library, client},
-    world::World,
+    soon,
 };
+
+use crate::world::World;
 
 #[derive(Default)]
 struct Writer {

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use zklock::{Error, Locks, SqlTransaction as _, zk_lock};
+use zklock_fixtures::libraries::Tx;
 use zklock_testkit::{PgBouncer, Request, Signal, wait_until};
 
 use crate::{
-    libraries::Tx,
     process::Holder,
     world::{LONG, World, lock, try_lock},
 };

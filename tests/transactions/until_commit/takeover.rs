@@ -2,13 +2,10 @@
 
 use sqlx::{PgConnection, PgPool, Postgres, Transaction};
 use zklock::{Error, Locks, zk_lock};
-use zklock_fixtures::{Outcome, Problem, empty, shop::Then, soon};
+use zklock_fixtures::{Outcome, Problem, empty, libraries::Library, shop::Then, soon};
 use zklock_testkit::{Proxy, Request};
 
-use crate::{
-    libraries::Library,
-    world::{World, builder},
-};
+use crate::world::{World, builder};
 
 #[zk_lock(path = "/a", locks = locks, transactional)]
 async fn joined(locks: &Locks, then: Then, #[tx(join)] tx: &mut PgConnection) -> Result<(), Problem> {

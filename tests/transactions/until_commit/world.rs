@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use zklock::{Error, FencingToken, Lock, Locks, LocksBuilder};
-use zklock_fixtures::TryUntilAnswered as _;
+use zklock_fixtures::{
+    TryUntilAnswered as _,
+    libraries::{Library, Tx},
+};
 use zklock_testkit::{Postgres, Proxy, wait_until};
-
-use crate::libraries::{Library, Tx};
 
 pub(crate) const LONG: Duration = Duration::from_mins(5);
 

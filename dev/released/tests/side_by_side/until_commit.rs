@@ -1,12 +1,10 @@
 //! `until_commit` on every supported library excludes the `transactional` calls of the previous release.
 
-#[path = "../../../../tests/common/libraries.rs"]
-mod libraries;
 
 use tokio::time::timeout;
 use zklock::Locks;
+use zklock_fixtures::libraries::Library;
 
-use self::libraries::Library;
 use crate::{
     counting::counter,
     support::{Outcome, SOON, postgres},

@@ -4,8 +4,6 @@ use zklock_testkit::MariaDb as Server;
 
 #[path = "../../../common/account.rs"]
 mod account;
-#[path = "../../../common/charges.rs"]
-mod charges;
 mod commits;
 mod endings;
 mod keys;

@@ -4,8 +4,6 @@ use zklock_testkit::Postgres as Server;
 
 #[path = "../../../common/account.rs"]
 mod account;
-#[path = "../../../common/charges.rs"]
-mod charges;
 mod commits;
 mod endings;
 mod keys;
@@ -13,6 +11,7 @@ mod keys;
 mod orders;
 mod retries;
 mod standby;
+mod triggers;
 #[path = "../../../common/writers.rs"]
 mod writers;
 

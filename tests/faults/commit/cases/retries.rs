@@ -9,13 +9,13 @@ use zklock::{
     sqlx::{self, Pool, Transaction},
     zk_lock,
 };
-use zklock_fixtures::early_commit;
+use zklock_fixtures::{
+    early_commit,
+    shop::charges::{STORES, Store, charge, kind, runs_and_charges},
+};
 use zklock_testkit::{Proxy, Request};
 
-use super::{
-    Connection, Database, Shop,
-    charges::{STORES, Store, charge, kind, open, runs_and_charges},
-};
+use super::{Connection, Database, Shop};
 
 /// What happens in one run of a body, after it has written its charge.
 #[derive(Clone, Copy)]
@@ -41,7 +41,7 @@ struct Remote {
 
 impl Remote {
     async fn open(store: Store) -> Result<Self> {
-        let shop = open(store).await?;
+        let shop = Shop::with_charges(store).await?;
         let proxy = Proxy::start(&shop.url).await?;
         let pool = Pool::connect(&proxy.url(&shop.url)).await?;
         Ok(Self { shop, proxy, pool, key: 0 })

@@ -12,7 +12,7 @@ use zklock::{
     sqlx::{self, AssertSqlSafe, MySqlPool},
     zk_lock,
 };
-use zklock_fixtures::{empty, with_long_limits};
+use zklock_fixtures::{empty, mariadb::pool_of, with_long_limits};
 use zklock_testkit::{MariaDb, Proxy, Request, Rule};
 
 use super::{
@@ -20,7 +20,6 @@ use super::{
     inner::{Inner, Order, copies, create_tables, insert},
     outer::lock_fence_row,
 };
-use crate::mariadb_server::pool_of;
 
 const TABLES: &str = "CREATE TABLE accounts (id int PRIMARY KEY, cents int); \
                       INSERT INTO accounts VALUES (1, 0), (2, 0); CREATE TABLE imports (id int)";

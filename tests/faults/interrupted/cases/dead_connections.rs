@@ -6,13 +6,13 @@ use zklock::{
     sqlx::{Pool, pool::PoolOptions},
     zk_lock,
 };
-use zklock_fixtures::PATIENCE;
+use zklock_fixtures::{
+    PATIENCE,
+    shop::charges::{STORES, charge, runs_and_charges},
+};
 use zklock_testkit::{Proxy, wait_until};
 
-use super::{
-    Connection, Database, Shop,
-    charges::{STORES, charge, open, runs_and_charges},
-};
+use super::{Connection, Database, Shop};
 
 const CONNECTIONS: u32 = 3;
 
@@ -24,7 +24,7 @@ async fn pay(shop: &Shop, pool: &Pool<Database>, order: u32, #[tx] tx: &mut Conn
 #[tokio::test]
 async fn a_call_replaces_the_dead_connections_of_a_pool_without_pings() -> Result<()> {
     for store in STORES {
-        let shop = open(store).await?;
+        let shop = Shop::with_charges(store).await?;
         let proxy = Proxy::start(&shop.url).await?;
         let options = PoolOptions::new().max_connections(CONNECTIONS).test_before_acquire(false);
         let pool: Pool<Database> = options.connect(&proxy.url(&shop.url)).await?;

@@ -23,9 +23,6 @@ mod abandoned;
 mod account;
 mod blocked_claims;
 mod blocked_repeats;
-#[path = "../../../common/charges.rs"]
-mod charges;
-#[path = "../../../common/checked_pool.rs"]
 mod checked_pool;
 mod conflicts;
 mod dead_connections;

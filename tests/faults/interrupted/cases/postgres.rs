@@ -9,8 +9,6 @@ use self::{
 
 #[path = "../../../common/account.rs"]
 mod account;
-#[path = "../../../common/charges.rs"]
-mod charges;
 mod dead_connections;
 mod distant;
 mod failed_checks;

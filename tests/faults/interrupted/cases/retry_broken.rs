@@ -18,13 +18,13 @@ use zklock::{
     sqlx::{self, Pool, pool::PoolOptions},
     zk_lock,
 };
-use zklock_fixtures::early_commit;
+use zklock_fixtures::{
+    early_commit,
+    shop::charges::{STORES, Store, charge, kind, runs_and_charges},
+};
 use zklock_testkit::{Proxy, Request};
 
-use super::{
-    Connection, DISCONNECT, Database, Shop,
-    charges::{STORES, Store, charge, kind, open, runs_and_charges},
-};
+use super::{Connection, DISCONNECT, Database, Shop};
 use crate::reconnecting::Reconnecting;
 
 /// What happens in one run of a body, after it has written its charge.
@@ -64,7 +64,7 @@ struct Remote {
 
 impl Remote {
     async fn open(store: Store) -> Result<Self> {
-        let shop = open(store).await?;
+        let shop = Shop::with_charges(store).await?;
         let proxy = Proxy::start(&shop.url).await?;
         let pool = Pool::connect(&proxy.url(&shop.url)).await?;
         Ok(Self { shop, proxy, pool, faults: Mutex::default() })

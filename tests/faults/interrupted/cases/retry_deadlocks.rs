@@ -9,12 +9,10 @@ use zklock::{
     sqlx::{self, AssertSqlSafe, Transaction},
     zk_lock,
 };
+use zklock_fixtures::shop::charges::{STORES, Store, charge, runs_and_charges, total};
 use zklock_testkit::{Direction, Proxy};
 
-use super::{
-    Connection, Database, Shop,
-    charges::{STORES, Store, charge, open, runs_and_charges, total},
-};
+use super::{Connection, Database, Shop};
 
 async fn add(id: u32, tx: &mut Connection) -> sqlx::Result<()> {
     let update = format!("UPDATE totals SET total = total + 1 WHERE id = {id}");
@@ -66,7 +64,7 @@ async fn create_tables(shop: &Shop) -> Result<()> {
 #[tokio::test]
 async fn the_victim_of_a_deadlock_is_retried() -> Result<()> {
     for store in STORES {
-        let (shop, both) = (open(store).await?, &Barrier::new(2));
+        let (shop, both) = (Shop::with_charges(store).await?, &Barrier::new(2));
         create_tables(&shop).await?;
         try_join_all([1, 2, 1, 2].map(|first| cross_on_connection(&shop, first, both))).await?;
         assert!(matches!(runs_and_charges(&shop).await?, (5.., 4)), "{store:?}");
@@ -79,7 +77,7 @@ async fn the_victim_of_a_deadlock_is_retried() -> Result<()> {
 
 #[tokio::test]
 async fn a_deadlock_is_retried_on_a_distant_database() -> Result<()> {
-    let (mut shop, both) = (open(Store::Database).await?, &Barrier::new(2));
+    let (mut shop, both) = (Shop::with_charges(Store::Database).await?, &Barrier::new(2));
     let proxy = Proxy::start(&shop.url).await?;
     let distant = sqlx::Pool::<Database>::connect(&proxy.url(&shop.url)).await?;
     shop.locks = zklock_fixtures::patient("memory:").pool(distant).await?;

@@ -3,13 +3,14 @@
 use anyhow::Result;
 use tokio::sync::Barrier;
 use zklock::{sqlx, zk_lock};
-use zklock_fixtures::{PATIENCE, soon};
+use zklock_fixtures::{
+    PATIENCE,
+    shop::charges::{STORES, charge, runs_and_charges},
+    soon,
+};
 use zklock_testkit::wait_until;
 
-use super::{
-    Connection, Shop,
-    charges::{STORES, charge, open, runs_and_charges},
-};
+use super::{Connection, Shop};
 
 const UPDATE: &str = "UPDATE totals SET total = total + 1";
 const SORT: &str = "SELECT * FROM totals ORDER BY total LIMIT 1 FOR UPDATE";
@@ -53,7 +54,7 @@ async fn win_deadlock(shop: &Shop, rival: &Barrier) -> Result<()> {
 
 async fn charges_once(statement: &'static str, deadlocks: u32) -> Result<()> {
     for store in STORES {
-        let (shop, rival) = (open(store).await?, Barrier::new(2));
+        let (shop, rival) = (Shop::with_charges(store).await?, Barrier::new(2));
         let rivals = async {
             for _ in 0..deadlocks {
                 win_deadlock(&shop, &rival).await?;

@@ -5,14 +5,13 @@ use zklock::{
     Locks,
     sqlx::{self, MySqlPool, Row as _},
 };
-use zklock_fixtures::{empty, with_long_limits};
+use zklock_fixtures::{empty, mariadb::pool_with, with_long_limits};
 use zklock_testkit::{Proxy, Request};
 
 use super::{
     Connection,
     inner::{Inner, Order, create_tables},
 };
-use crate::mariadb_server::pool_with;
 
 /// Returns the session's settings, except those that change by themselves.
 async fn settings(pool: &MySqlPool) -> Result<Vec<(String, String)>> {

@@ -6,7 +6,9 @@ use std::{sync::Arc, time::Duration};
 use tokio::task::JoinHandle;
 use zklock::{Error, LocksBuilder, LostReason, sqlx::ConnectOptions as _};
 use zklock_fixtures::{
-    Outcome, Paused, Problem, are_locks_in_database, pause, queued,
+    Outcome, Paused, Problem, are_locks_in_database,
+    lock_server::node,
+    pause, queued,
     shop::{Links, Then, any_store},
     soon, until,
 };
@@ -16,7 +18,6 @@ use super::{
     Shop, open_transactions,
     orders::{Form, execute, in_each_form, warm_up, write, write_as},
 };
-use crate::server::node;
 
 /// The identity of the process behind the proxy.
 const FIRST: &str = "the first";

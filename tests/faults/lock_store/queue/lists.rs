@@ -5,10 +5,13 @@
 use std::time::Duration;
 
 use zklock::Error;
-use zklock_fixtures::{Outcome, soon, until};
+use zklock_fixtures::{
+    Outcome,
+    lists::{behind_proxy, paths},
+    soon, until,
+};
 use zklock_testkit::Direction;
 
-use crate::long_lists::{behind_proxy, paths};
 /// The bytes of `/item-001`, with which the first group starts.
 const FIRST_OF_GROUP: &str = "2f6974656d2d303031";
 

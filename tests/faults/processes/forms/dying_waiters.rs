@@ -3,14 +3,18 @@
 use std::time::Duration;
 
 use sqlx::Pool;
-use zklock_fixtures::{Outcome, child::Child, soon};
+use zklock_fixtures::{
+    Outcome,
+    child::Child,
+    process::{DATABASE, MODE},
+    soon,
+};
 use zklock_testkit::{Direction, Proxy, Request, Signal};
 
 use super::{
     create,
     payer::{NAMED_LOCKS, NEVER_CAUGHT, Payer, ROUNDS, WAITERS, assert_no_named_lock, entries},
 };
-use crate::process::{DATABASE, MODE};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn g08_a_host_that_vanishes_after_its_commit_leaves_no_named_lock() -> Outcome {

@@ -5,9 +5,10 @@
 
 use std::env;
 
-use zklock_fixtures::Outcome;
-
-use crate::process::{DATABASE, MODE};
+use zklock_fixtures::{
+    Outcome,
+    process::{DATABASE, MODE},
+};
 
 pub(crate) async fn child() -> Outcome {
     let url = env::var(DATABASE)?;

@@ -6,11 +6,10 @@ use std::{
 };
 
 use zklock::Locks;
-use zklock_fixtures::{Outcome, PATIENCE, child::Child, queued};
+use zklock_fixtures::{Outcome, PATIENCE, child::Child, process::URL, queued};
 use zklock_testkit::until_answered;
 
 use super::history::{Call, History, Run, millis, now};
-use crate::process::URL;
 
 /// A period that outlasts any test, in milliseconds.
 pub(super) const YEAR: u64 = 366 * 86_400_000;

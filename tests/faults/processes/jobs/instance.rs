@@ -7,10 +7,9 @@ use std::{env, io, thread, time::Duration};
 
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use zklock::{Error, Guard, Locks, OncePerJob};
-use zklock_fixtures::{Outcome, PATIENCE, child::say};
+use zklock_fixtures::{Outcome, PATIENCE, child::say, process::URL};
 
 use super::history::now;
-use crate::process::URL;
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 

@@ -18,7 +18,7 @@ macro_rules! on_every_server {
             $(#[tokio::test(flavor = "multi_thread")]
             $(#[$attribute])*
             async fn $case() -> zklock_fixtures::Outcome {
-                super::$case(&crate::store::Store::$store.create("jobs").await?.url).await
+                super::$case(&zklock_fixtures::shared_store::Store::$store.create("jobs").await?.url).await
             })+
         }
     };

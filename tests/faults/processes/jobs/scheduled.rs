@@ -21,14 +21,15 @@ use zklock_fixtures::{
     child::{Child, say},
     expect_that,
     jobs::{runs, yearly},
+    process::URL,
+    shared_store::Store,
     store::SHORT,
 };
 use zklock_testkit::{Proxy, Signal};
 
 use super::history::{millis, now};
-use crate::{process::URL, store::Store};
 
-on_every_shared_store!(no_period_runs_twice_and_none_is_missed_without_a_fault);
+zklock_fixtures::on_every_shared_store!(no_period_runs_twice_and_none_is_missed_without_a_fault);
 
 /// The time in milliseconds after which a round of `note_slow_calls` counts as a fault.
 const SLOW: u64 = 300;

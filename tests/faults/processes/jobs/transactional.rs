@@ -18,11 +18,11 @@ use zklock_fixtures::{
     Outcome, PATIENCE,
     child::{Child, hear, say},
     empty,
+    process::{DATABASE, URL},
 };
 use zklock_testkit::{Proxy, Redis, Request, Signal};
 
 use super::history::millis;
-use crate::process::{DATABASE, URL};
 
 const SESSION: Duration = Duration::from_secs(2);
 

@@ -17,14 +17,12 @@ use zklock::{
 use zklock_fixtures::{
     Outcome, Problem, Random,
     child::{Child, say},
+    process::DATABASE,
 };
 use zklock_testkit::{Signal, ZooKeeper};
 
 use super::{Connection, Database, INTEGER, payments::open, pool};
-use crate::{
-    once::{FENCED, KEYS, LOCKS},
-    process::DATABASE,
-};
+use crate::once::{FENCED, KEYS, LOCKS};
 
 /// The deadline for a child's reply. It only catches hangs, so it is long enough for any machine.
 const WATCHDOG: Duration = Duration::from_mins(5);

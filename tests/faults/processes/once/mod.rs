@@ -14,13 +14,11 @@ async fn the_mariadb_tests_pass_on_mysql() -> zklock_fixtures::Outcome {
 
 #[path = "."]
 pub(crate) mod mariadb {
-    use self::server::{create, pool};
+    use zklock_fixtures::payments::mariadb::{create, pool};
 
     pub(crate) mod killed;
-    #[path = "../../../common/payments/mod.rs"]
+    #[path = "../../../common/payments.rs"]
     mod payments;
-    #[path = "../../../common/payments/mariadb.rs"]
-    mod server;
 
     type Database = sqlx::MySql;
     type Connection = sqlx::MySqlConnection;
@@ -34,13 +32,11 @@ pub(crate) mod mariadb {
 
 #[path = "."]
 pub(crate) mod postgres {
-    use self::server::{create, pool};
+    use zklock_fixtures::payments::postgres::{create, pool};
 
     pub(crate) mod killed;
-    #[path = "../../../common/payments/mod.rs"]
+    #[path = "../../../common/payments.rs"]
     mod payments;
-    #[path = "../../../common/payments/postgres.rs"]
-    mod server;
 
     type Database = sqlx::Postgres;
     type Connection = sqlx::PgConnection;
@@ -54,13 +50,11 @@ pub(crate) mod postgres {
 
 #[path = "."]
 pub(crate) mod sqlite {
-    use self::server::{create, pool};
+    use zklock_fixtures::payments::sqlite::{create, pool};
 
     pub(crate) mod killed;
-    #[path = "../../../common/payments/mod.rs"]
+    #[path = "../../../common/payments.rs"]
     mod payments;
-    #[path = "../../../common/payments/sqlite.rs"]
-    mod server;
 
     type Database = sqlx::Sqlite;
     type Connection = sqlx::SqliteConnection;

@@ -6,8 +6,6 @@ mod functions;
 mod owners;
 mod policies;
 mod records;
-#[path = "../../../common/hosted.rs"]
-mod service;
 mod signals;
 mod tenant;
 
@@ -15,11 +13,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use zklock::Error;
-use zklock_fixtures::PATIENCE;
+use zklock_fixtures::{
+    PATIENCE,
+    hosted::{connect, database, error_of, has_transaction_lock, in_memory, touch},
+};
 use zklock_testkit::{Postgres, wait_until};
-
-use self::service::{connect, database, has_transaction_lock, touch};
-pub(crate) use self::service::{error_of, in_memory};
 
 /// Repeats `call` with longer timeouts until its transaction begins in time, and returns its error.
 async fn error_after_begin(call: impl AsyncFn(Duration) -> Result<()>) -> Error {

@@ -5,11 +5,14 @@ use zklock::{
     sqlx::{self, mysql::MySqlPoolOptions},
     zk_lock,
 };
-use zklock_fixtures::{Outcome, Problem, pause, with_long_limits};
+use zklock_fixtures::{
+    Outcome, Problem, pause,
+    payments::mariadb::{create, pool},
+    with_long_limits,
+};
 
 use self::outer::rolled_back;
 use self::payments::{open, pay};
-use self::server::{create, pool};
 
 mod first_calls;
 mod joined;
@@ -19,14 +22,12 @@ mod nested_keys;
 mod outer;
 mod overruns;
 mod own_commit;
-#[path = "../../../common/payments/mod.rs"]
+#[path = "../../../common/payments.rs"]
 mod payments;
 mod records;
 mod repeats;
 mod replays;
 mod routes;
-#[path = "../../../common/payments/mariadb.rs"]
-mod server;
 
 type Database = sqlx::MySql;
 type Connection = sqlx::MySqlConnection;

@@ -1,10 +1,10 @@
 use zklock::{Error, sqlx, zk_lock};
-use zklock_fixtures::{Outcome, Problem};
-
-use self::{
-    payments::{insert_payment, open, open_at, pay},
-    server::{create, pool},
+use zklock_fixtures::{
+    Outcome, Problem,
+    payments::postgres::{create, pool},
 };
+
+use self::payments::{insert_payment, open, open_at, pay};
 
 mod expiry_race;
 mod first_calls;
@@ -15,14 +15,12 @@ mod nested_keys;
 mod outer;
 mod overruns;
 mod own_commit;
-#[path = "../../../common/payments/mod.rs"]
+#[path = "../../../common/payments.rs"]
 mod payments;
 mod records;
 mod repeats;
 mod replays;
 mod routes;
-#[path = "../../../common/payments/postgres.rs"]
-mod server;
 
 type Database = sqlx::Postgres;
 type Connection = sqlx::PgConnection;

@@ -1,6 +1,5 @@
 use zklock::sqlx;
-
-use self::server::{create, pool};
+use zklock_fixtures::payments::sqlite::{create, pool};
 
 mod joined;
 mod keys;
@@ -9,14 +8,12 @@ mod nested_keys;
 mod outer;
 mod overruns;
 mod own_commit;
-#[path = "../../../common/payments/mod.rs"]
+#[path = "../../../common/payments.rs"]
 mod payments;
 mod records;
 mod repeats;
 mod replays;
 mod routes;
-#[path = "../../../common/payments/sqlite.rs"]
-mod server;
 
 type Database = sqlx::Sqlite;
 type Connection = sqlx::SqliteConnection;

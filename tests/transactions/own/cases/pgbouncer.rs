@@ -2,13 +2,10 @@
 //! different server connection.
 
 use zklock::sqlx::{self, postgres::PgConnectOptions};
-
-use self::pooler::{create, pool};
+use zklock_fixtures::pgbouncer::{create, pool};
 
 mod order;
 mod overrun;
-#[path = "../../../common/pgbouncer.rs"]
-mod pooler;
 mod rollback;
 mod rolled_back;
 mod writable;

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use axum::{Router, extract::State, routing::post};
 use zklock::{Error, Locks, sqlx::Connection as _, zk_lock};
-use zklock_fixtures::{Outcome, Problem};
-
-use super::{
-    Connection, Database, Shop,
-    stock::{PATH, change, changes, open},
+use zklock_fixtures::{
+    Outcome, Problem,
+    shop::stock::{PATH, change, changes},
 };
+
+use super::{Connection, Database, Shop};
 
 /// Uses each closure form, with closures that borrow local variables.
 async fn change_four_times(shop: &Shop, key: &str) -> Result<usize, Problem> {
@@ -45,23 +45,23 @@ async fn handler(State(shop): State<Arc<Shop>>, key: String) -> String {
 
 #[tokio::test]
 async fn a_closure_commits_in_a_spawned_task_and_fits_a_handler() -> Outcome {
-    let shop = Arc::new(open(2).await?);
+    let shop = Arc::new(Shop::with_stock(2).await?);
     let _: Router = Router::new().route("/", post(handler)).with_state(shop.clone());
     assert_eq!(tokio::spawn(handler(State(shop.clone()), "key".to_owned())).await?, "Ok(2)");
-    tokio::spawn(shop.locks.mutex(PATH).transaction(change)).await??;
+    tokio::spawn(shop.locks.mutex(PATH).transaction(change::<Connection>)).await??;
     assert_eq!(changes(&shop).await?, 5);
     Ok(())
 }
 
 #[tokio::test]
 async fn a_closure_that_fails_or_shares_its_lock_commits_nothing() -> Outcome {
-    let shop = open(2).await?;
+    let shop = Shop::with_stock(2).await?;
     let failed = shop.locks.mutex(PATH).transaction(async |tx: &mut Connection| {
         change(tx).await?;
         Err::<(), _>(Problem::Own("declined"))
     });
     assert!(matches!(failed.await, Err(Problem::Own("declined"))));
-    let shared = shop.locks.read("/shared").transaction(change).await;
+    let shared = shop.locks.read("/shared").transaction(change::<Connection>).await;
     assert!(matches!(shared, Err(Problem::Lock(Error::Config { .. }))), "{shared:?}");
     assert_eq!(changes(&shop).await?, 0);
     Ok(())
@@ -85,7 +85,7 @@ async fn separate(locks: &Locks, #[tx(join)] tx: &mut Connection) -> Result<(), 
 /// A joined call would return `Ok` for writes that the outer call can still roll back.
 #[tokio::test]
 async fn g12_a_function_with_requires_new_refuses_to_join_a_transaction() -> Outcome {
-    let shop = open(2).await?;
+    let shop = Shop::with_stock(2).await?;
     separate(&shop.locks, &shop.pool).await?;
 
     let outer = shop.locks.mutex(PATH).transaction(async |tx: &mut Connection| {
@@ -108,7 +108,7 @@ async fn join_twice(locks: &Locks, #[tx] tx: &mut Connection) -> Result<(), Prob
 
 #[tokio::test]
 async fn one_function_begins_a_transaction_or_joins_one() -> Outcome {
-    let shop = open(2).await?;
+    let shop = Shop::with_stock(2).await?;
     let calls = tokio::spawn(async move {
         either(&shop.locks, 1, &shop.pool).await?;
         isolated(&shop.locks, shop.pool.clone()).await?;
@@ -131,7 +131,7 @@ async fn serializable(locks: &Locks, #[tx] tx: &mut Connection) -> Result<(), Pr
 
 #[tokio::test]
 async fn a_function_with_isolation_joins_only_a_transaction_of_that_level() -> Outcome {
-    let shop = open(2).await?;
+    let shop = Shop::with_stock(2).await?;
     serializable(&shop.locks).await?;
     assert_eq!(changes(&shop).await?, 1);
 

@@ -1,12 +1,12 @@
 //! Every path of a long list is fenced.
 
 use zklock::{Error, sqlx};
-use zklock_fixtures::{Outcome, Problem};
-
-use super::{
-    Connection, Shop,
-    stock::{open_in_memory, paths, settle},
+use zklock_fixtures::{
+    Outcome, Problem,
+    shop::stock::{paths, settle},
 };
+
+use super::{Connection, Shop};
 
 /// Long enough to need two messages.
 const LONG: usize = 300;
@@ -25,7 +25,7 @@ async fn settle_joined(shop: &Shop, key: &str, #[tx] tx: &mut Connection) -> Res
 
 #[tokio::test]
 async fn g02_every_row_of_a_long_list_is_advanced_even_after_a_sweep() -> Outcome {
-    let shop = open_in_memory().await?;
+    let shop = Shop::in_memory().await?;
     settle(&shop, paths(LONG), "new").await?;
     assert_eq!(advanced_rows(&shop).await?, LONG);
     shop.run("DELETE FROM zklock_fence WHERE path LIKE '/accounts/%7'").await?;
@@ -43,7 +43,7 @@ async fn g02_every_row_of_a_long_list_is_advanced_even_after_a_sweep() -> Outcom
 
 #[tokio::test]
 async fn g02_one_newer_token_fences_a_long_list() -> Outcome {
-    let shop = open_in_memory().await?;
+    let shop = Shop::in_memory().await?;
     settle(&shop, paths(LONG), "first").await?;
     // Give one row a token above all that the store has issued, and the floor the same token.
     let mut newer = vec![0xff_u8; 14];

@@ -10,8 +10,6 @@ mod lost_commit;
 #[path = "../../../common/payer.rs"]
 mod payer;
 mod routes;
-#[path = "../../../common/stock.rs"]
-mod stock;
 mod without_lock;
 
 type Database = sqlx::MySql;

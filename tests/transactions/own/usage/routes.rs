@@ -1,12 +1,13 @@
 //! Which calls take transaction locks.
 
 use zklock::{Locks, sqlx::Pool, zk_lock};
-use zklock_fixtures::{Outcome, Problem, queued, until};
-
-use super::{
-    Connection, Database, Shop,
-    stock::{PATH, change, open},
+use zklock_fixtures::{
+    Outcome, Problem, queued,
+    shop::stock::{PATH, change},
+    until,
 };
+
+use super::{Connection, Database, Shop};
 
 async fn is_transaction_lock(locks: &Locks) -> Result<bool, Problem> {
     Ok(locks.inspect(PATH).await?.first().is_some_and(|holder| holder.name == "transaction"))
@@ -24,7 +25,7 @@ async fn takes_transaction_lock(what: &str, call: impl AsyncFn() -> Result<bool,
 
 #[tokio::test]
 async fn every_spelling_of_the_installed_pool_takes_a_transaction_lock() -> Outcome {
-    let Shop { locks, pool, .. } = &open(4).await?;
+    let Shop { locks, pool, .. } = &Shop::with_stock(4).await?;
     let body = async |_: &mut Connection| is_transaction_lock(locks).await;
     takes_transaction_lock("`pool`", async || on_pool(locks, pool).await).await?;
     takes_transaction_lock("a closure", async || locks.mutex(PATH).transaction(body).await).await?;
@@ -34,7 +35,7 @@ async fn every_spelling_of_the_installed_pool_takes_a_transaction_lock() -> Outc
 
 #[tokio::test]
 async fn another_pool_and_the_builder_option_select_the_queue() -> Outcome {
-    let Shop { locks, pool, .. } = &open(4).await?;
+    let Shop { locks, pool, .. } = &Shop::with_stock(4).await?;
     let twin = Pool::connect_with((*pool.connect_options()).clone()).await?;
     let queue_only = Locks::database(pool.clone()).transaction_locks(false).await?;
     for (locks, pool) in [(locks, &twin), (&queue_only, pool)] {
@@ -55,6 +56,6 @@ async fn read_committed(shop: &Shop, #[tx] tx: &mut Connection) -> Result<bool, 
 
 #[tokio::test]
 async fn read_committed_takes_a_transaction_lock_at_that_level() -> Outcome {
-    let shop = open(4).await?;
+    let shop = Shop::with_stock(4).await?;
     takes_transaction_lock("`isolation`", async || read_committed(&shop).await).await
 }

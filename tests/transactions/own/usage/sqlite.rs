@@ -4,8 +4,6 @@ use zklock_fixtures::empty::sqlite as empty_database;
 mod after_commit;
 mod forms;
 mod long_lists;
-#[path = "../../../common/stock.rs"]
-mod stock;
 mod without_lock;
 
 type Database = sqlx::Sqlite;

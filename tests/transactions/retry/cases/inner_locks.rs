@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use anyhow::Result;
 use zklock::{Locks, TestClock, sqlx, zk_lock};
-use zklock_fixtures::{Outcome, log, patient, queued, soon};
-
-use super::{
-    Connection, Shop,
-    charges::{STORES, charge, kind, open, runs_and_charges},
+use zklock_fixtures::{
+    Outcome, log, patient, queued,
+    shop::charges::{STORES, charge, kind, runs_and_charges},
+    soon,
 };
+
+use super::{Connection, Shop};
 
 /// The `wait` of [`check_out`].
 const WAIT: Duration = Duration::from_hours(1);
@@ -29,7 +30,7 @@ async fn check_out(shop: &Shop, #[tx] tx: &mut Connection) -> Result<()> {
 
 /// Opens a shop whose time passes only on `clock`, and whose inner calls wait for `default_wait`.
 async fn on_clock(clock: &TestClock, default_wait: Duration) -> Result<Shop> {
-    let mut shop = open(STORES[0]).await?;
+    let mut shop = Shop::with_charges(STORES[0]).await?;
     shop.locks =
         patient("memory:").default_wait(default_wait).test_clock(clock).pool(shop.pool.clone()).await?;
     Ok(shop)
@@ -39,7 +40,7 @@ async fn on_clock(clock: &TestClock, default_wait: Duration) -> Result<Shop> {
 #[tokio::test]
 async fn a_joined_call_with_retry_logs_no_error() -> Result<()> {
     for store in STORES {
-        let shop = open(store).await?;
+        let shop = Shop::with_charges(store).await?;
         log::checked(debit(&shop.locks, &shop.pool)).await?;
         log::checked(check_out(&shop)).await?;
         assert_eq!(runs_and_charges(&shop).await?, (1, 1), "{store:?}");

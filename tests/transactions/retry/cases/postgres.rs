@@ -1,8 +1,6 @@
 use zklock::{Error, Locks, sqlx, zk_lock};
 use zklock_fixtures::empty::postgres as empty_database;
 
-#[path = "../../../common/charges.rs"]
-mod charges;
 mod inner_locks;
 mod retry;
 mod retry_nested;

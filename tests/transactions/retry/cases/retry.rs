@@ -14,12 +14,13 @@ use zklock::{
     sqlx::{self, Connection as _},
     zk_lock,
 };
-use zklock_fixtures::{PATIENCE, early_commit, soon};
-
-use super::{
-    Connection, Database, NO_WAIT, Shop,
-    charges::{STORES, charge, count, kind, open, runs_and_charges, total},
+use zklock_fixtures::{
+    PATIENCE, early_commit,
+    shop::charges::{STORES, charge, count, kind, runs_and_charges, total},
+    soon,
 };
+
+use super::{Connection, Database, NO_WAIT, Shop};
 
 fn always<E>(_: &E) -> bool {
     true
@@ -114,7 +115,7 @@ async fn paused(shop: &Shop, failed: &Notify) {
 #[tokio::test]
 async fn only_the_attempt_that_commits_leaves_writes_and_commit_work() -> Result<()> {
     for store in STORES {
-        let (shop, receipts) = (open(store).await?, Arc::default());
+        let (shop, receipts) = (Shop::with_charges(store).await?, Arc::default());
         pay(&shop, 3, Arc::clone(&receipts)).await?;
         assert_eq!(runs_and_charges(&shop).await?, (4, 1), "{store:?}");
 
@@ -136,7 +137,7 @@ async fn all_of_80_conflicting_calls_succeed() -> Result<()> {
     let is_sqlite = <Database as sqlx::Database>::NAME == "SQLite";
     let (have_read, conflicts) = if is_sqlite { (Barrier::new(1), 0) } else { (Barrier::new(8), 7) };
     for store in STORES {
-        let shop = open(store).await?;
+        let shop = Shop::with_charges(store).await?;
         for _ in 0..10 {
             try_join_all((0..8).map(|id| count_order(&shop, id, &have_read))).await?;
             let (runs, charges) = runs_and_charges(&shop).await?;
@@ -150,7 +151,7 @@ async fn all_of_80_conflicting_calls_succeed() -> Result<()> {
 #[tokio::test]
 async fn g12_no_predicate_repeats_a_body_that_has_committed_by_itself() -> Result<()> {
     for store in STORES {
-        let shop = open(store).await?;
+        let shop = Shop::with_charges(store).await?;
         assert_eq!(kind(&commit_and_fail(&shop).await.unwrap_err()), "body");
         assert_eq!(runs_and_charges(&shop).await?, (1, 1), "{store:?}");
     }
@@ -160,7 +161,7 @@ async fn g12_no_predicate_repeats_a_body_that_has_committed_by_itself() -> Resul
 #[tokio::test]
 async fn a_function_that_can_join_is_retried_only_if_it_gets_a_pool() -> Result<()> {
     for store in STORES {
-        let shop = open(store).await?;
+        let shop = Shop::with_charges(store).await?;
         pay_on(&shop, &shop.pool, "own").await?;
         pay_on(&shop, &shop.pool, "own").await?;
         assert_eq!(runs_and_charges(&shop).await?, (2, 1), "{store:?}");
@@ -175,7 +176,7 @@ async fn a_function_that_can_join_is_retried_only_if_it_gets_a_pool() -> Result<
 
 #[tokio::test]
 async fn a_conflict_inside_an_error_of_sea_orm_is_retried() -> Result<()> {
-    let shop = open(STORES[0]).await?;
+    let shop = Shop::with_charges(STORES[0]).await?;
     let mut tx = shop.pool.begin().await?;
     let conflict = conflict(&shop, &mut tx).await.unwrap_err();
     tx.rollback().await?;
@@ -188,7 +189,7 @@ async fn a_conflict_inside_an_error_of_sea_orm_is_retried() -> Result<()> {
 #[tokio::test]
 async fn g05_a_call_that_is_cancelled_between_attempts_leaves_nothing_behind() -> Result<()> {
     for store in STORES {
-        let (shop, failed) = (open(store).await?, Notify::new());
+        let (shop, failed) = (Shop::with_charges(store).await?, Notify::new());
         tokio::select! {
             biased;
             () = paused(&shop, &failed) => {}
@@ -205,7 +206,7 @@ async fn g05_a_call_that_is_cancelled_between_attempts_leaves_nothing_behind() -
 #[tokio::test]
 async fn a_shutdown_ends_the_attempts_with_the_last_error() -> Result<()> {
     for store in STORES {
-        let (shop, failed) = (open(store).await?, Notify::new());
+        let (shop, failed) = (Shop::with_charges(store).await?, Notify::new());
         let shutdown = async {
             paused(&shop, &failed).await;
             shop.locks.shutdown(PATIENCE).await

@@ -5,11 +5,9 @@ use zklock::{
     sqlx::{self, MySqlPool, mysql::MySqlPoolOptions},
     zk_lock,
 };
+use zklock_fixtures::shop::charges::{STORES, charge, runs_and_charges};
 
-use super::{
-    Connection, Shop,
-    charges::{STORES, charge, open, runs_and_charges},
-};
+use super::{Connection, Shop};
 
 #[zk_lock(path = "/orders/1", locks = shop.locks, retry = 3, transactional(pool = pool))]
 async fn pay_from(shop: &Shop, pool: &MySqlPool, succeeds: bool, #[tx] tx: &mut Connection) -> Result<()> {
@@ -20,7 +18,7 @@ async fn pay_from(shop: &Shop, pool: &MySqlPool, succeeds: bool, #[tx] tx: &mut 
 
 #[tokio::test]
 async fn a_connection_returns_to_its_pool_with_its_own_autocommit() -> Result<()> {
-    let shop = open(STORES[0]).await?;
+    let shop = Shop::with_charges(STORES[0]).await?;
     for (setup, expected) in [("SET autocommit = 1", 1), ("SET autocommit = 0", 0)] {
         let options = MySqlPoolOptions::new().max_connections(1).after_connect(move |connection, _| {
             Box::pin(async move { sqlx::raw_sql(setup).execute(connection).await.map(drop) })

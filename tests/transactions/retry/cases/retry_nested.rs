@@ -3,12 +3,9 @@
 use anyhow::Result;
 use futures_util::future::try_join_all;
 use zklock::{Error, Locks, zk_lock};
+use zklock_fixtures::shop::charges::{STORES, charge, count, kind, runs_and_charges, total};
 
-use super::{
-    Connection, Shop,
-    charges::{STORES, charge, count, kind, open, runs_and_charges, total},
-    retry::conflict,
-};
+use super::{Connection, Shop, retry::conflict};
 
 fn always<E>(_: &E) -> bool {
     true
@@ -64,7 +61,7 @@ async fn audit_and_conflict(shop: &Shop, #[tx] tx: &mut Connection) -> Result<()
 #[tokio::test]
 async fn a_conflict_is_retried_while_other_calls_wait_for_its_path() -> Result<()> {
     for store in STORES {
-        let shop = open(store).await?;
+        let shop = Shop::with_charges(store).await?;
         for _ in 0..5 {
             try_join_all((0..8).map(|caller| count_on_busy_path(&shop, caller % 2))).await?;
         }
@@ -75,7 +72,7 @@ async fn a_conflict_is_retried_while_other_calls_wait_for_its_path() -> Result<(
 
 #[tokio::test]
 async fn an_inner_lock_above_read_committed_is_not_retried() -> Result<()> {
-    let shop = open(STORES[0]).await?;
+    let shop = Shop::with_charges(STORES[0]).await?;
     assert_eq!(kind(&count_on_snapshot(&shop).await.unwrap_err()), "config");
     assert_eq!(runs_and_charges(&shop).await?, (1, 0));
     Ok(())
@@ -84,7 +81,7 @@ async fn an_inner_lock_above_read_committed_is_not_retried() -> Result<()> {
 #[tokio::test]
 async fn g12_no_attempt_follows_an_inner_commit() -> Result<()> {
     for store in STORES {
-        let shop = open(store).await?;
+        let shop = Shop::with_charges(store).await?;
         assert_eq!(kind(&audit_and_conflict(&shop).await.unwrap_err()), "body");
         assert_eq!(runs_and_charges(&shop).await?, (1, 1), "{store:?}");
 

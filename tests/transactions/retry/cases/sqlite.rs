@@ -1,8 +1,6 @@
 use zklock::sqlx;
 use zklock_fixtures::empty::sqlite as empty_database;
 
-#[path = "../../../common/charges.rs"]
-mod charges;
 mod inner_locks;
 mod retry;
 mod retrying;

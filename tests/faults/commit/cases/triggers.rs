@@ -1,21 +1,15 @@
 //! Tests the errors that a deferred trigger of PostgreSQL raises at COMMIT.
 
 use zklock::{Error, zk_lock};
-use zklock_fixtures::empty::postgres as empty_database;
 use zklock_fixtures::{
     Outcome, Problem,
     shop::{LONG, Then, run, write_and},
 };
 
-use self::account::{open, own_once};
-
-#[allow(clippy::duplicate_mod, reason = "the calls are compiled once for each database")]
-#[path = "../../common/account.rs"]
-mod account;
-
-type Database = sqlx::Postgres;
-type Connection = sqlx::PgConnection;
-type Shop = zklock_fixtures::Shop<Database>;
+use super::{
+    Connection, Shop,
+    account::{open, own_once},
+};
 
 /// zklock cannot look up the outcome of this call, so the trigger's error must prove it.
 #[zk_lock(path = "/imports", timeout = LONG, locks = shop.locks, transactional(pool = shop.pool, unfenced))]

@@ -1,6 +1,6 @@
 //! A shop that makes payments with idempotency keys.
 //!
-//! This file is compiled once for each database. Its neighbours supply `create` and `pool`.
+//! This file is compiled once for each database. `zklock_fixtures::payments` supplies `create` and `pool`.
 
 #![allow(dead_code, reason = "each executable uses only some of these helpers")]
 
