@@ -13,9 +13,21 @@ use crate::measure::Run;
 
 /// A Java process that runs `CuratorPeer.java`.
 pub(crate) struct Curator {
+    /// What the payments of the next runs do besides locking.
+    pub(crate) protection: Protection,
     requests: ChildStdin,
     replies: Lines<BufReader<ChildStdout>>,
     _process: Child,
+}
+
+/// The variants have the same order as in `CuratorPeer.java`.
+#[derive(Clone, Copy)]
+pub(crate) enum Protection {
+    LockOnly,
+    /// The transaction checks a fencing token.
+    Token,
+    /// The transaction also stores an idempotency record.
+    TokenAndRecord,
 }
 
 impl Curator {
@@ -42,7 +54,7 @@ impl Curator {
             .context("`java` did not start; scripts/install-servers installs it")?;
         let requests = process.stdin.take().context("the process has no input")?;
         let replies = BufReader::new(process.stdout.take().context("the process has no output")?).lines();
-        Ok(Self { requests, replies, _process: process })
+        Ok(Self { protection: Protection::LockOnly, requests, replies, _process: process })
     }
 
     /// Runs `tasks` threads on each of `instances` clients until the end of `counted`. The rate covers the
@@ -57,7 +69,8 @@ impl Curator {
         counted: Range<Duration>,
     ) -> anyhow::Result<(Run, u32)> {
         let request = format!(
-            "{instances} {tasks} {keys} {} {} {}\n",
+            "{instances} {tasks} {keys} {} {} {} {}\n",
+            self.protection as u8,
             pause.as_millis(),
             counted.start.as_millis(),
             counted.end.as_millis()

@@ -35,19 +35,33 @@ use crate::{
 };
 
 /// Measures zklock beside hand-written locking, rslock and Curator. Run it in a release build on an
-/// otherwise idle machine. Without arguments, it takes about 13 minutes.
+/// otherwise idle machine. Without arguments, it takes about 15 minutes.
 #[derive(Parser)]
 struct Args {
     /// The stores to measure.
-    #[arg(default_values = ["postgres", "hosted-postgres", "mariadb", "sqlite", "zookeeper-postgres", "zookeeper-mariadb", "remote-zookeeper-postgres", "remote-zookeeper-mariadb", "redis", "zookeeper"])]
+    #[arg(default_values = ["postgres", "hosted-postgres", "remote-postgres", "mariadb", "remote-mariadb", "sqlite", "zookeeper-postgres", "zookeeper-mariadb", "remote-zookeeper-postgres", "remote-zookeeper-mariadb", "redis", "zookeeper"])]
     stores: Vec<Store>,
 
     /// The payments to measure on each database, separated by commas. `2x4x1` means 2 instances, 4
-    /// tasks in each, and 1 key. With 0 keys, each call has a new key. Append `t` for transfers, `o`
-    /// for `once`, `u` for `fair = false`, `c` for `until_commit` on PostgreSQL, `g` for a guard around
-    /// a bare transaction, `n` for nested calls, `k` for checkouts, `l` for long lists, `r` for `retry`, or `s`
-    /// for a body of 10 ms. `crowd` measures other keys while one key is crowded.
-    #[arg(long, value_delimiter = ',')]
+    /// tasks in each, and 1 key. With 0 keys, each call has a new key. `crowd` measures other keys while one key is
+    /// crowded. A suffix selects another form:
+    ///
+    /// t  transfers
+    /// o  `once`, against a baseline that stores no key
+    /// i  `once`, against an idempotency record, and under Curator also a fencing token
+    /// f  a plain call, against Curator with a fencing token
+    /// u  `fair = false`
+    /// c  `until_commit` in the application's transaction, on PostgreSQL
+    /// j  `#[tx(join)]` in the application's transaction, on PostgreSQL
+    /// w  `#[transactional]`, whose body locks the row
+    /// p  a transactional job, against a row for the period
+    /// g  a guard around a bare transaction
+    /// n  nested calls
+    /// k  checkouts
+    /// l  lists of 100 paths, or of another length as in `l250`
+    /// r  `retry`
+    /// s  a body of 10 ms
+    #[arg(long, value_delimiter = ',', verbatim_doc_comment)]
     workloads: Vec<Workload>,
 
     /// The numbers of instances for `instances-postgres` and `instances-mariadb`, separated by commas.
@@ -100,7 +114,11 @@ enum Store {
     Postgres,
     /// PostgreSQL with 0.5 ms added to each round trip, and 2 ms to each commit.
     HostedPostgres,
+    /// PostgreSQL with 0.5 ms added to each round trip.
+    RemotePostgres,
     Mariadb,
+    /// MariaDB with 0.5 ms added to each round trip.
+    RemoteMariadb,
     Sqlite,
     /// Payments in PostgreSQL under locks on ZooKeeper, beside Curator with JDBC.
     ZookeeperPostgres,
@@ -165,7 +183,11 @@ async fn main() -> anyhow::Result<()> {
             Store::HostedPostgres => {
                 payment::postgres(Hosting::Hosted, &workloads, plan, &mut payments).await
             }
-            Store::Mariadb => payment::mariadb(&workloads, plan, &mut payments).await,
+            Store::RemotePostgres => {
+                payment::postgres(Hosting::Remote, &workloads, plan, &mut payments).await
+            }
+            Store::Mariadb => payment::mariadb(Hosting::Local, &workloads, plan, &mut payments).await,
+            Store::RemoteMariadb => payment::mariadb(Hosting::Remote, &workloads, plan, &mut payments).await,
             Store::Sqlite => payment::sqlite(&workloads, plan, &mut payments).await,
             Store::ZookeeperPostgres => {
                 payment::zookeeper_postgres(Hosting::Local, &workloads, plan, &mut beside_curator).await

@@ -6,11 +6,12 @@
 //! arrive at a steady rate, and one of them is slow.
 //!
 //! An instance is a `Locks` with its own pool, and all instances run in this process. The baseline locks the rows
-//! of a transfer in ascending order, uses `BEGIN IMMEDIATE` on SQLite, and never has an idempotency key. After each
-//! run, the sum of the accounts must match the payments. Beside the crowded key, so few hand-written calls finish
-//! that their p99 is the slowest call.
+//! of a transfer in ascending order, and uses `BEGIN IMMEDIATE` on SQLite. After each run, `checks` compares the sum
+//! of the accounts and the baseline's records with the payments. Beside the crowded key, so few hand-written calls
+//! finish that their p99 is the slowest call.
 
 pub(crate) mod arrivals;
+mod checks;
 mod instance;
 pub(crate) mod many_instances;
 mod on_zookeeper;
@@ -26,14 +27,15 @@ use zklock::sqlx::{
 };
 use zklock_testkit::{Folder, MariaDb, Postgres};
 
+use self::{
+    checks::{JOB_RUNS, REQUESTS, Snapshot, check_repeat, check_total},
+    instance::{CONNECTIONS, Instance, OnMariaDb, OnPostgres, OnSqlite},
+    workload::{ACCOUNTS, Load, Payment, Style, choose},
+};
 pub(crate) use self::{
     instance::PINGS,
     on_zookeeper::{zookeeper_mariadb, zookeeper_postgres},
     workload::Workload,
-};
-use self::{
-    instance::{CONNECTIONS, Instance, OnMariaDb, OnPostgres, OnSqlite},
-    workload::{ACCOUNTS, Load, Payment, Style, choose},
 };
 use crate::{
     delay,
@@ -41,7 +43,10 @@ use crate::{
     report::{Summary, number, print_header, print_row},
 };
 
-const SERVER_WORKLOADS: &str = "1x1x1000,1x1x0,1x1x1000o,1x1x1000t,1x1x1000c,1x1x1000l,1x20x1000,1x4x0n,2x8x1k,2x1x1,2x1x1c,2x1x1s,2x4x1,2x20x1,4x5x1u,3x4x20t,crowd";
+const SERVER_WORKLOADS: &str = "1x1x1000,1x1x0,1x1x1000o,1x1x1000i,1x1x1000t,1x1x1000c,1x1x1000j,1x1x1000w,1x1x0p,1x1x1000l,1x20x1000,1x4x0n,2x8x1k,2x1x1,2x1x1c,2x1x1s,2x4x1,2x20x1,4x5x1u,3x4x20t,crowd";
+
+/// A remote database shows what the round trips of `once` cost.
+const REMOTE_WORKLOADS: &str = "1x1x1000i,1x20x1000i";
 
 /// SQLite runs one transaction at a time, so the number of keys and instances matters little.
 const SQLITE_WORKLOADS: &str = "1x1x1000,1x20x1000";
@@ -79,13 +84,18 @@ pub(crate) async fn postgres(
     }
     let server = builder.start().await?;
     let (name, url) = hosting.apply("PostgreSQL", server.create_database("bench").await?, server.port())?;
-    measure::<OnPostgres>(&name, &url, &or_default(workloads, SERVER_WORKLOADS)?, plan, summary).await
+    measure::<OnPostgres>(&name, &url, &or_default(workloads, hosting.workloads())?, plan, summary).await
 }
 
-pub(crate) async fn mariadb(workloads: &[Workload], plan: Plan, summary: &mut Summary) -> anyhow::Result<()> {
+pub(crate) async fn mariadb(
+    hosting: Hosting,
+    workloads: &[Workload],
+    plan: Plan,
+    summary: &mut Summary,
+) -> anyhow::Result<()> {
     let server = MariaDb::builder().fsync(true).start().await?;
-    let url = server.create_database("bench").await?;
-    measure::<OnMariaDb>("MariaDB", &url, &or_default(workloads, SERVER_WORKLOADS)?, plan, summary).await
+    let (name, url) = hosting.apply("MariaDB", server.create_database("bench").await?, server.port())?;
+    measure::<OnMariaDb>(&name, &url, &or_default(workloads, hosting.workloads())?, plan, summary).await
 }
 
 pub(crate) async fn sqlite(workloads: &[Workload], plan: Plan, summary: &mut Summary) -> anyhow::Result<()> {
@@ -104,6 +114,11 @@ async fn create_sqlite_file(path: &Path) -> anyhow::Result<String> {
 }
 
 impl Hosting {
+    /// Returns the default workloads of a database that also stores the locks.
+    fn workloads(self) -> &'static str {
+        if self == Self::Remote { REMOTE_WORKLOADS } else { SERVER_WORKLOADS }
+    }
+
     /// Returns the name of the setup, and the URL that the instances connect to.
     fn apply(self, name: &str, url: String, port: Option<u16>) -> anyhow::Result<(String, String)> {
         let adjective = match self {
@@ -147,7 +162,11 @@ async fn measure<I: Instance>(
             summary.add("p99 beside a crowded key (by hand)", name, format!("{zklock} ms ({by_hand} ms)"));
             continue;
         };
-        if load.style == Style::UntilCommit && !I::HAS_TAKEOVER {
+        ensure!(
+            load.style != Style::Fenced,
+            "only Curator has a fencing token, so `f` needs a store `zookeeper-..`"
+        );
+        if load.style.needs_takeover() && !I::HAS_TAKEOVER {
             continue;
         }
         while instances.len() < load.instances as usize {
@@ -184,13 +203,21 @@ async fn uniform(
     contestant: Contestant,
     time: Duration,
 ) -> anyhow::Result<Run> {
-    let (before, callers) = (instances[0].total().await?, instances.to_vec());
+    check_repeat(&instances[0], load, contestant).await?;
+    let records: &[_] = match (contestant, load.style) {
+        (Contestant::Baseline, Style::Idempotent) => &[REQUESTS],
+        (Contestant::Baseline, Style::Job) => &[JOB_RUNS],
+        _ => &[],
+    };
+    let before = Snapshot::take(&instances[0], records).await?;
+
+    let callers = instances.to_vec();
     let pay = move |caller: u32, count| {
         callers[(caller % load.instances) as usize].clone().pay(contestant, load.payment(caller, count))
     };
     let run = repeat(load.callers(), time, pay).await?;
     let deposits = if load.style == Style::Transfer { 0 } else { run.millis.len() };
-    check_total(&instances[0], before, deposits, contestant).await?;
+    before.check(&instances[0], deposits, contestant).await?;
     Ok(run)
 }
 
@@ -208,18 +235,6 @@ async fn crowd(instance: &impl Instance, contestant: Contestant, time: Duration)
     )?;
     check_total(instance, before, crowd.millis.len() + others.millis.len(), contestant).await?;
     Ok(others)
-}
-
-/// Fails if an update was lost, so that a lock which does not exclude cannot win.
-async fn check_total(
-    instance: &impl Instance,
-    before: i64,
-    deposits: usize,
-    contestant: Contestant,
-) -> anyhow::Result<()> {
-    let growth = instance.total().await? - before;
-    ensure!(growth == i64::try_from(deposits)?, "{contestant:?} added {growth} cents instead of {deposits}");
-    Ok(())
 }
 
 fn print_comparison(name: &str, comparison: &Comparison) {

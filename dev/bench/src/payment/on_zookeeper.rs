@@ -1,8 +1,9 @@
 //! Compares payments under a fair ZooKeeper lock with Curator and JDBC. The accounts are in PostgreSQL
 //! or MariaDB.
 //!
-//! The baseline has one Curator client for each instance. It has no fence row and no time limit, and does not test
-//! a connection before using it. Both contestants first load the servers to warm up the JVMs.
+//! The baseline has one Curator client for each instance. It has no time limit, and does not test a connection before
+//! using it. It checks a fencing token only in the workloads `f` and `i`, and stores an idempotency record only in `i`.
+//! Both contestants first load the servers to warm up the JVMs.
 
 use std::time::Duration;
 
@@ -10,18 +11,20 @@ use anyhow::{Context as _, bail};
 use zklock_testkit::{MariaDb, Postgres};
 
 use super::{
-    Hosting, check_total,
+    Hosting,
+    checks::{FENCED_COMMITS, REQUESTS, Snapshot},
     instance::{CONNECTIONS, Instance, OnMariaDb, OnPostgres},
     or_default, uniform, visit_all_accounts,
     workload::{ACCOUNTS, Load, Style, Workload},
 };
 use crate::{
-    curator::{self, Curator},
+    curator::{self, Curator, Protection},
     measure::{Contestant, Plan, compare},
     report::{Summary, number, print_header, print_row},
 };
 
-const WORKLOADS: &str = "1x1x1000g,1x1x1000,1x20x1000g,1x20x1000,2x1x1g,2x1x1,2x4x1g,2x4x1,2x1x1s";
+const WORKLOADS: &str =
+    "1x1x1000g,1x1x1000,1x1x1000i,1x20x1000g,1x20x1000,1x20x1000i,2x1x1g,2x1x1,2x4x1g,2x4x1,2x1x1s";
 
 pub(crate) async fn zookeeper_postgres(
     hosting: Hosting,
@@ -56,9 +59,15 @@ async fn measure<I: Instance>(
 ) -> anyhow::Result<()> {
     let supported = |workload| match workload {
         Workload::Uniform(
-            load @ Load { keys: 1.., style: Style::Plain | Style::Guard | Style::Slow(_), .. },
+            load @ Load {
+                keys: 1..,
+                style: Style::Plain | Style::Guard | Style::Slow(_) | Style::Fenced | Style::Idempotent,
+                ..
+            },
         ) => Ok(load),
-        _ => bail!("Curator runs only payments on existing keys, without a suffix or with `g` or `s`"),
+        _ => bail!(
+            "Curator runs only payments on existing keys, without a suffix or with `g`, `s`, `f` or `i`"
+        ),
     };
     let loads =
         or_default(workloads, WORKLOADS)?.into_iter().map(supported).collect::<Result<Vec<_>, _>>()?;
@@ -79,16 +88,27 @@ async fn measure<I: Instance>(
     let mut run = async |load: Load, contestant, time| match contestant {
         Contestant::Zklock => uniform(&instances, load, contestant, time).await,
         Contestant::Baseline => {
-            let before = instances[0].total().await?;
+            let (protection, records): (_, &[_]) = match load.style {
+                Style::Fenced => (Protection::Token, &[FENCED_COMMITS]),
+                Style::Idempotent => (Protection::TokenAndRecord, &[FENCED_COMMITS, REQUESTS]),
+                _ => (Protection::LockOnly, &[]),
+            };
+            let before = Snapshot::take(&instances[0], records).await?;
+            curator.protection = protection;
             let (run, calls) = curator
                 .run(load.instances, load.tasks, load.keys, load.style.pause(), Duration::ZERO..time)
                 .await?;
-            check_total(&instances[0], before, calls as usize, contestant).await?;
+            before.check(&instances[0], calls as usize, contestant).await?;
             Ok(run)
         }
     };
     // The server and Curator are slow until their JVMs have compiled the busy code.
     let busy = Load { instances: 1, tasks: 20, keys: ACCOUNTS, style: Style::Plain };
+    for style in [Style::Fenced, Style::Idempotent] {
+        if loads.iter().any(|load| load.style == style) {
+            run(Load { style, ..busy }, Contestant::Baseline, plan.time * 15).await?;
+        }
+    }
     run(busy, Contestant::Baseline, plan.time * 60).await?;
     run(busy, Contestant::Zklock, plan.time * 30).await?;
 

@@ -3,6 +3,7 @@
 use std::{
     fmt,
     hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+    ops::Range,
     str::FromStr,
     sync::atomic::{AtomicU32, Ordering},
     time::Duration,
@@ -11,8 +12,14 @@ use std::{
 /// The number of rows in the table of accounts.
 pub(super) const ACCOUNTS: u32 = 1000;
 
-/// The number of accounts that a payment with a long list locks.
-pub(super) const LONG_LIST: u32 = 100;
+/// The number of accounts in a long list, unless the workload names another.
+const LONG_LIST: u32 = 100;
+
+/// The time for which both contestants of [`Style::Idempotent`] keep a key.
+pub(super) const KEY_LIFETIME: Duration = Duration::from_hours(30 * 24);
+
+/// The period of the jobs of [`Style::Job`].
+pub(super) const JOB_PERIOD: Duration = Duration::from_hours(366 * 24);
 
 /// The pools of more instances would exceed the servers' connection limit.
 const MAX_INSTANCES: u32 = 8;
@@ -39,21 +46,34 @@ pub(crate) struct Load {
 pub(super) enum Style {
     Plain,
     Transfer,
+    /// The function has `once`, and the baseline stores no key.
     Once,
+    /// The function has `once`, and the baseline also stores a key, a fingerprint, a result and an expiry. Under
+    /// Curator, the baseline checks a fencing token too.
+    Idempotent,
+    /// The call is a plain one, and Curator's transaction checks a fencing token.
+    Fenced,
     Unfair,
     /// The function has `retry`, and the baseline is the same function without that option.
     Retry,
     /// The caller begins the transaction, and locks the account with `until_commit`. This needs PostgreSQL, with the
     /// locks in the same database.
     UntilCommit,
+    /// The caller begins the transaction, and passes it to a `#[tx(join)]` function. This needs the same setup.
+    Joined,
+    /// The function has `#[transactional]`, and its body locks the row as the baseline does.
+    Unlocked,
+    /// The function is a `transactional` job, and the baseline inserts a row for the period. A job runs once per
+    /// period, so each call is the first run of a new job.
+    Job,
     /// A locked function begins and commits a bare transaction, as Java code does under Curator.
     Guard,
     /// A `transactional` call makes a second one, which joins its transaction and locks another path.
     Nested,
     /// A call with `retry` locks a new order, and its inner call locks one of the keys.
     Checkout,
-    /// The call locks [`LONG_LIST`] accounts, and pays to one of them.
-    LongList,
+    /// The call locks this many accounts, and pays to one of them.
+    LongList(u32),
     /// The body waits for this many milliseconds between its read and its write.
     Slow(u64),
 }
@@ -61,6 +81,14 @@ pub(super) enum Style {
 impl Style {
     pub(super) fn pause(self) -> Duration {
         if let Self::Slow(millis) = self { Duration::from_millis(millis) } else { Duration::ZERO }
+    }
+
+    pub(super) fn key_lifetime(self) -> Option<Duration> {
+        (self == Self::Idempotent).then_some(KEY_LIFETIME)
+    }
+
+    pub(super) fn needs_takeover(self) -> bool {
+        matches!(self, Self::UntilCommit | Self::Joined)
     }
 }
 
@@ -72,13 +100,21 @@ pub(super) struct Payment {
     pub(super) key: u32,
     pub(super) account: u32,
     pub(super) payer: u32,
+    /// The idempotency key.
+    pub(super) request: u32,
     /// The time for which the body waits between its read and its write.
     pub(super) pause: Duration,
 }
 
 impl Payment {
     pub(super) fn to(account: u32, style: Style) -> Self {
-        Self { style, key: account, account, payer: account, pause: style.pause() }
+        Self { style, key: account, account, payer: account, request: unused_number(), pause: style.pause() }
+    }
+
+    /// Returns `length` consecutive accounts, which include that of the payment.
+    pub(super) fn listed_accounts(self, length: u32) -> Range<u32> {
+        let first = (self.account / length * length).min(ACCOUNTS - length);
+        first..first + length
     }
 }
 
@@ -129,12 +165,21 @@ impl FromStr for Workload {
             ('g', Style::Guard),
             ('n', Style::Nested),
             ('k', Style::Checkout),
-            ('l', Style::LongList),
+            ('l', Style::LongList(LONG_LIST)),
+            ('i', Style::Idempotent),
+            ('f', Style::Fenced),
+            ('j', Style::Joined),
+            ('w', Style::Unlocked),
+            ('p', Style::Job),
             ('s', Style::Slow(10)),
         ];
         let (numbers, style) = suffixes
             .into_iter()
             .find_map(|(suffix, style)| Some((text.strip_suffix(suffix)?, style)))
+            .or_else(|| {
+                let (numbers, length) = text.split_once('l')?;
+                Some((numbers, Style::LongList(length.parse().ok()?)))
+            })
             .unwrap_or((text, Style::Plain));
         let numbers: Vec<_> = numbers.split('x').map(str::parse::<u32>).collect();
         let [Ok(instances), Ok(tasks), Ok(keys)] = numbers[..] else {
@@ -154,8 +199,15 @@ impl FromStr for Workload {
         if style == Style::Checkout && keys == 0 {
             return Err("a checkout needs existing keys, as in `2x8x1k`".into());
         }
-        if style == Style::LongList && keys != ACCOUNTS {
-            return Err(format!("a long list needs all accounts, as in `1x1x{ACCOUNTS}l`"));
+        if style == Style::Job && keys != 0 {
+            return Err("jobs need new keys, as in `1x1x0p`".into());
+        }
+        if let Style::LongList(length) = style
+            && (keys != ACCOUNTS || !(1..=ACCOUNTS).contains(&length))
+        {
+            return Err(format!(
+                "a long list locks 1 to {ACCOUNTS} of all accounts, as in `1x1x{ACCOUNTS}l250`"
+            ));
         }
         Ok(Self::Uniform(Load { instances, tasks, keys, style }))
     }
@@ -181,7 +233,12 @@ impl fmt::Display for Load {
             Style::Guard => ", a bare transaction",
             Style::Nested => ", nested calls",
             Style::Checkout => ", checkouts",
-            Style::LongList => return write!(f, ", lists of {LONG_LIST}"),
+            Style::LongList(length) => return write!(f, ", lists of {length}"),
+            Style::Joined => ", `#[tx(join)]`",
+            Style::Unlocked => ", `#[transactional]`",
+            Style::Job => ", a transactional job",
+            Style::Idempotent => ", `once` against a record",
+            Style::Fenced => ", against a fencing token",
             Style::Transfer => ", transfers",
             Style::Retry => ", `retry` against zklock without it",
             Style::Once => ", `once`",
@@ -205,10 +262,38 @@ mod tests {
     }
 
     #[test]
+    fn a_list_has_the_requested_length_and_the_paid_account() {
+        for (text, length) in [("1x1x1000l", 100), ("1x1x1000l17", 17), ("1x1x1000l250", 250)] {
+            let Ok(Workload::Uniform(load)) = text.parse() else { panic!("{text} is valid") };
+            assert_eq!(load.style, Style::LongList(length));
+
+            for account in 0..ACCOUNTS {
+                let list = Payment::to(account, load.style).listed_accounts(length);
+                assert!(list.contains(&account) && list.end <= ACCOUNTS && list.end - list.start == length);
+            }
+        }
+    }
+
+    #[test]
     fn an_impossible_workload_is_refused() {
         for text in [
-            "", "t", "2x4", "2x4x1x1", "0x1x1", "9x1x1", "1x0x1", "1x1x1001", "1x1x1t", "1x1x2to", "1x1x1n",
-            "1x1x0k", "1x1x5l",
+            "",
+            "t",
+            "2x4",
+            "2x4x1x1",
+            "0x1x1",
+            "9x1x1",
+            "1x0x1",
+            "1x1x1001",
+            "1x1x1t",
+            "1x1x2to",
+            "1x1x1n",
+            "1x1x0k",
+            "1x1x5l",
+            "1x1x1000l0",
+            "1x1x1000l1001",
+            "1x1x1000lx",
+            "1x1x1p",
         ] {
             assert!(text.parse::<Workload>().is_err(), "{text}");
         }
