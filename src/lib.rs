@@ -41,8 +41,8 @@
 //!
 //! # Where to start
 //!
-//! - The [`manual`] starts with a [tutorial](manual::start::tutorial) and a page on
-//!   [production](manual::operating::checklist). It also has the
+//! - The [`manual`] starts with a [tutorial](manual::start::tutorial), [the forms of lock](manual::start::locks),
+//!   [a shop](manual::start::shop) and a page on [production](manual::operating::checklist). It also has the
 //!   [reference of the attribute](manual::reference::attribute) and the
 //!   [promises](manual::concepts::promises), which this documentation calls G1 to G15.
 //! - [`Locks`] is the connection to the lock store. [`Locks::memory`] needs no server, and behaves in
@@ -80,6 +80,7 @@
 //! | `redis` | locks in Redis and Valkey | |
 //! | `sea-orm` | SeaORM 2 in transactions, together with a database feature | `SeaOrmTx`, `sea_orm_pool`, `Error::from_db_err` |
 //! | `sqlx-0_8`, `diesel-2`, `diesel-async-0_9`, `diesel-async-0_10`, `tokio-postgres-0_7`, `deadpool-postgres-0_15` | [`until_commit`](manual::guides::integrations) in the PostgreSQL transactions of that library | |
+//! | `cron` | jobs with a `cron` pattern | `Lock::cron` |
 //! | `metrics` | recording to the `metrics` crate | `MetricsObserver` |
 //! | `axum` | axum's types in annotated handlers | `IdempotencyKey`, `IntoResponse` for [`Error`] |
 //!

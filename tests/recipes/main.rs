@@ -14,6 +14,7 @@ mod pools;
 mod production;
 mod retry_loop;
 mod roles;
+mod shop;
 mod spring;
 mod sqlx_test;
 mod tenant_jobs;

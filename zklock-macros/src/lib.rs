@@ -32,7 +32,7 @@ use crate::{
 // The following text is copied from docs/reference/attribute.md. Edit that page, and then run
 // `UPDATE_GOLDEN=1 cargo test -p zklock-macros --lib`.
 /// `#[zk_lock]` runs a function under a distributed lock, and optionally in a database transaction. `#[lock]` is another
-/// name for it. [`#[transactional]`](../zklock/manual/reference/attribute/index.html#a-transaction-without-a-lock) runs a function in a transaction without a lock.
+/// name for it. [`#[transactional]`](../zklock/manual/guides/transactions/index.html#a-transaction-without-a-lock) runs a function in a transaction without a lock.
 ///
 /// ```rust,no_run
 /// use zklock::{Error, Guard, Locks, sqlx::PgConnection, zk_lock};
@@ -75,8 +75,8 @@ use crate::{
 /// | `wait = "2s"` | Limits the wait, to 30 s by default. `"0s"` tries once, and `"none"` waits forever. |
 /// | `timeout = "1m"` | Stops the body after this time, by default 5 s. `"none"` removes the limit. |
 /// | `transactional` | Runs the body in a [transaction](../zklock/manual/reference/attribute/index.html#transactions). |
-/// | `until_commit = tx` | Holds the lock until the caller's transaction `tx` ends. `tx` is an argument or its field. |
-/// | `ignore_transactions` | Releases an [inner lock](../zklock/manual/reference/attribute/index.html#inner-locks) on return. **The lock must guard nothing that the transaction reads or writes.** |
+/// | `until_commit = tx` | Holds the lock until [the caller's transaction](../zklock/manual/guides/integrations/index.html#your-own-transaction) `tx` ends. `tx` is an argument or its field. |
+/// | `ignore_transactions` | Releases a [lock inside a transaction](../zklock/manual/guides/nested_locks/index.html) on return. **The lock must guard nothing that the transaction reads or writes.** |
 /// | `once(name = .., key = ..)` | Commits at most once per [key](../zklock/manual/guides/once/index.html). Besides `name` and `key`, it takes `same`, `skip`, `keep` and `scope`. It needs `transactional`, or `until_commit` on PostgreSQL. |
 /// | `retry = 3`, `retry_if = function` | [Repeats](../zklock/manual/guides/retries/index.html) a `transactional` call after a conflict. |
 /// | `once_per = "5m"`, `attempts = 3` | Runs a [job](../zklock/manual/guides/jobs/index.html) once per period. It needs a `timeout`, and may be `transactional` and take `#[due] due: Due`. |
@@ -86,7 +86,7 @@ use crate::{
 /// | `read`, `write`, `permits = 3` | Takes a [read-write lock or semaphore](../zklock/manual/guides/other_locks/index.html). |
 /// | `fair = false` | Orders waiters only within each process, which reduces traffic. |
 /// | `ttl = "30s"` | Lets a lock on [ZooKeeper](../zklock/manual/stores/zookeeper/index.html) outlive its process. |
-/// | `blocking`, `blocking(reentrant)` | Locks a [plain `fn`](../zklock/manual/guides/integrations/index.html). It needs a `timeout`, and refuses `transactional`. |
+/// | `blocking`, `blocking(reentrant)` | Locks a [synchronous `fn`](../zklock/manual/guides/integrations/index.html#synchronous-code). It needs a `timeout`, and refuses `transactional`. |
 /// | `locks = self.locks` | Selects the `Locks`, instead of that of `locks.scope(..)` or the installed one. |
 /// | `on_error = function` | Converts a `zklock::Error` into the [return type](../zklock/manual/reference/attribute/index.html#return-types). |
 /// | `crate = path` | Names the zklock crate, for macros that re-export it. |
@@ -99,7 +99,8 @@ use crate::{
 ///
 /// The call commits if the body returns `Ok`, and only then releases its lock. Callers do not pass the `#[tx]` parameter. Its
 /// type is a `&mut` connection or `Transaction` of sqlx, or a reference to a `SeaOrmTx`. With `#[tx(join)]`, callers pass
-/// a pool to begin a transaction, or an open transaction to join it.
+/// a pool to begin a transaction, or an open transaction to join it. A locked function that takes a connection needs one of
+/// these markers, `until_commit` or `ignore_transactions`.
 ///
 /// | option of `transactional(..)` | meaning |
 /// |---|---|
@@ -108,18 +109,6 @@ use crate::{
 /// | `unfenced` | Skips the fence, as `read` and `permits` must. **A holder that has lost its lock can then still commit.** |
 /// | `requires_new` | Begins a separate transaction inside another one. |
 /// | `commit_if = function` | Lets a `fn(&R) -> bool` decide from the result whether to commit. |
-///
-/// Only an outermost mutex on up to 250 paths gets the faster [transaction lock](../zklock/manual/concepts/how_it_works/index.html). Another pool,
-/// a level above READ COMMITTED, `unfenced` and `requires_new` all use the queue.
-///
-/// # Inner locks
-///
-/// A lock that a call takes inside a transaction lasts until that transaction ends, and needs READ COMMITTED.
-/// [Nested locks](../zklock/manual/guides/nested_locks/index.html) has these two rules, and says which transactions zklock accepts. A function
-/// that takes a connection needs `#[tx(join)]`, `until_commit = tx` or `ignore_transactions`.
-///
-/// Inside a transaction that zklock began, an inner call without a `timeout` has the rest of that transaction's time. A
-/// `timeout` on the inner function limits only that function's body.
 ///
 /// # Further details
 ///
@@ -155,6 +144,28 @@ pub fn zk_lock(args: proc_macro::TokenStream, item: proc_macro::TokenStream) -> 
 ///
 /// `#[tx]`, `#[tx(join)]` and the return type work as in [`#[zk_lock(.., transactional)]`](macro@zk_lock). Use that
 /// attribute instead of this one if the function itself needs a lock.
+///
+/// # SQL in a body
+///
+/// With either attribute, zklock runs its own statements on the body's connection, and lowers the server's time limits
+/// to the `timeout`. Set the level with `isolation`, because `SET TRANSACTION` comes too late.
+///
+/// On PostgreSQL:
+///
+/// - A body is a subtransaction, so `pg_export_snapshot()` fails, and the `xmin` of its rows is not the transaction's id.
+/// - The server refuses a body's COMMIT and rolls back, unless the application began the transaction, or the call has
+///   `read` without `once`. zklock keeps a cursor open for that purpose, so a body must not run `CLOSE ALL` or
+///   `COPY .. FREEZE`. The cursor's snapshot also delays VACUUM and `CREATE INDEX CONCURRENTLY`.
+/// - Triggers can see zklock's label in `application_name`, so pass values with `set_config` instead.
+///
+/// On MariaDB and MySQL:
+///
+/// - An inner lock changes `ROW_COUNT()`, `FOUND_ROWS()` and the warnings, like `changes()` on SQLite. Use
+///   `rows_affected()`.
+/// - zklock turns `autocommit` off, so `SET autocommit = 1` would commit the earlier writes.
+/// - A rollback keeps a temporary table, which usually stops `retry`. Create the table in `after_connect`, and empty it
+///   in the body.
+/// - On MariaDB 10.11, `once` and inner locks break system versioning by transaction id. Version by time instead.
 ///
 /// # Options
 ///

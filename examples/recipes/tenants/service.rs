@@ -3,6 +3,18 @@
 //! An administrator first creates zklock's tables in `public`, and grants them to the service's role. For `sign_up`,
 //! that role also needs `GRANT CREATE ON DATABASE`.
 //!
+//! - With a schema per tenant, each body first selects its schema until the transaction ends. A pool's hooks or URL can
+//!   also select it. End every `search_path` with `public`, and keep no tenant's table there, because the calls of a
+//!   dropped tenant would use it.
+//! - With row-level security, each body first sets the variable that `row_security.sql` reads. Put no policy on zklock's
+//!   tables, which zklock uses before the body starts.
+//! - With a database per tenant, the main database stores the locks, and `transactional(pool = pool)` selects the tenant's
+//!   pool. Prepare each database with `zklock schema postgres --tables fence,once,function | psql "$TENANT_URL"`. Let zklock
+//!   begin the tenants' transactions, because your own can hold locks only in the main database.
+//!
+//! A `Locks` for each tenant isolates tenants on separate servers, but costs a thread and a connection each. To evict such
+//! a tenant, await `shutdown`, and then close its pool.
+//!
 //! To remove a tenant, stop its requests and jobs, and then drop its schema or database. Refuse the requests of an
 //! unknown tenant before the call, because a client can take the body's database error for a temporary one. A repeat
 //! still gets its stored result until `keep` has passed, and another `sign_up` returns `Ok` without creating anything.

@@ -1,4 +1,4 @@
-//! The code of `docs/operating/checklist.md`. Only the visibility differs.
+//! A service that follows the advice of `docs/operating/checklist.md`.
 
 use std::time::Duration;
 

@@ -2,6 +2,16 @@
 //!
 //! Write `#[zk_lock(blocking, ..)]` on a plain `fn`, or call [`Lock::run_blocking`]. Use [`wait`] for every
 //! other async function of zklock. Your program needs no async runtime.
+//!
+//! - `blocking` works with jobs and shared locks, but not with `transactional` or `retry`.
+//! - In an async program, take the lock inside `spawn_blocking`. If an async call around it held the lock instead,
+//!   cancelling that call would free the lock while the thread runs on.
+//! - A call on a path that its thread holds fails with `Config`, unless the inner function has `blocking(reentrant)`.
+//! - If a body uses rayon, take its lock outside rayon's pool. A waiting rayon thread runs other jobs, which could
+//!   re-enter the lock and lose updates.
+//! - Prefer [`wait`] to the `block_on` of a single-threaded runtime, which pauses rollbacks and `after_commit` work
+//!   between calls.
+//! - Run `wait(locks.shutdown(limit))` before the program exits.
 
 use super::lock::Lock;
 use crate::{

@@ -18,6 +18,21 @@ use crate::{
 
 /// A transaction that commits at most once per idempotency key. Create one with [`Lock::once`], and
 /// execute it with [`run`](Self::run).
+///
+/// # Keys and stored results
+///
+/// These details also apply to the attribute's `once`:
+///
+/// - Keys are compared byte for byte, and a blank value fails with [`Error::InvalidKey`].
+/// - If the result would come back changed from JSON, the first call rolls back with [`Error::Config`]. That check
+///   misses a field with `#[serde(skip)]`, so a repeat gets the field's default. The attribute notices such a field if
+///   the type implements `PartialEq`.
+/// - If two variants of an untagged enum serialize identically, a repeat gets the first variant. Tag such enums.
+/// - A result may have 1 GiB, or on MariaDB and MySQL 4 KiB less than `max_allowed_packet`.
+/// - The attribute's `same` compares a value by its `Display` text, or else by its JSON, so prefer `BTreeSet` to
+///   `HashSet`. If you change `same` or that text, repeats of older keys get [`Error::KeyReused`].
+/// - `refund::<Card>` and `refund::<Bank>` are two functions, so they cannot share a name. The same holds for a method
+///   with two types of `Self`, but not for a function that is generic only over its connection.
 #[must_use = "nothing happens until `run` is awaited"]
 #[derive(Clone)]
 pub struct OnceCall {

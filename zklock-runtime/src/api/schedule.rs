@@ -44,7 +44,8 @@ impl Locks {
     /// - Errors and panics are logged. With `attempts`, the starts of all instances are five minutes apart, or evenly
     ///   spaced if the period would end first.
     /// - A `transactional` job without `attempts` is repeated until it commits or its period ends. The time between its
-    ///   starts doubles from one second to five minutes, or to a tenth of a shorter period.
+    ///   starts doubles from one second to five minutes, or to a tenth of a shorter period. A possible partial commit, as
+    ///   after `requires_new`, DDL or a write to a non-transactional table, ends the repeats.
     /// - While the job is not due, the task reads its record every two minutes. It therefore runs a job that an operator
     ///   has reset.
     ///

@@ -20,6 +20,13 @@ impl Locks {
     /// An installed `Locks` is never dropped, so call [`close`](Self::close) before the process
     /// exits. Otherwise, locks that are held at exit stay held until the session times out.
     ///
+    /// # Forking
+    ///
+    /// Fork before any `Locks` or Tokio runtime exists. A later child shares Tokio's pipe for signals with its parent,
+    /// and can therefore miss its SIGTERM. If the child needs no signals, you may also fork while no call is running,
+    /// and before the first connection to ZooKeeper. The child lacks zklock's threads, so it must open new pools,
+    /// connect, and call this method again.
+    ///
     /// # Panics
     ///
     /// Panics if a different `Locks` is already installed and has not been closed. A forked child may

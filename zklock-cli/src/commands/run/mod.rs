@@ -68,6 +68,27 @@ Signals:
   Once the command has prompted on the terminal, only the command receives Ctrl-C. It should
   then die of SIGINT, or the calling script continues.
 
+With --once-per:
+  A run may start late, so take its day from `date -u -d @$ZKLOCK_PERIOD_START +%F`. For a
+  period below a day, omit -u to get the local day. If cron calls the job many times in each
+  period, pass -n, so that waiting commands do not fill the server.
+
+systemd and Kubernetes:
+  Give a timer AccuracySec=1s, or hosts may start in different periods. Give its service
+  KillMode=mixed, so that only zklock gets SIGTERM, and use User= instead of su.
+
+  In a CronJob, make zklock the container's command, so that it receives SIGTERM. Set
+  `backoffLimit: 0`, `restartPolicy: Never`, and a terminationGracePeriodSeconds above --linger
+  plus --kill-after, such as 60. Raise --connect-timeout if a database proxy starts beside the job.
+
+Coming from flock:
+  -n and -E are the same, but a busy lock gives 75. -s becomes --read, -c becomes `-- sh -c`, and
+  `-w 30` becomes `-w 30s`. zklock's --timeout limits the command, and not the wait.
+
+  Background processes keep the lock only for --linger, and are then stopped, so start a daemon
+  with setsid. timeout(1) leaves the process group, so a script that runs `timeout 1h worker &`
+  must end with `wait`.
+
 Exit codes:
   0      the command succeeded, or with --once-per had already succeeded in this period
   75     the lock was not granted in time (see --busy-exit-code)

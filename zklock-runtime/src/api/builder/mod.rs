@@ -315,6 +315,10 @@ impl LocksBuilder {
 
     /// Sets the pool that `transactional` calls use if they do not name one.
     ///
+    /// The pool's hooks can run before a call has its lock. With `test_before_acquire(false)`, a call saves a round
+    /// trip, and replaces a dead connection itself, which your own queries do not. A call's `timeout` starts again when
+    /// the call gets its connection, so a full pool can keep a lock taken for twice that time.
+    ///
     /// A `Locks` has one pool for each type of database. `DB` is `sqlx::Postgres`, `sqlx::MySql` or
     /// `sqlx::Sqlite`, each of which needs the cargo feature of the same name.
     #[cfg(feature = "sqlx")]

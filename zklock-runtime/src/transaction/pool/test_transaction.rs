@@ -27,8 +27,15 @@ use crate::{
 ///
 /// Pass it to [`LocksBuilder::test_transaction`](crate::LocksBuilder::test_transaction). Each call
 /// on that database then runs in a savepoint of this transaction, one call at a time.
-/// [The guide to testing](../zklock/manual/guides/testing/index.html) lists the differences from
-/// production.
+/// A test differs from production in these ways:
+///
+/// - Calls run with the isolation level and the time limits of the test's transaction.
+/// - Queries on the pool itself do not see the test's writes, and are not rolled back. Use
+///   [`connection`](Self::connection) instead.
+/// - Deferred constraints are never checked, no fence rows are written, and `requires_new` fails.
+/// - `after_commit` work starts when the outermost call succeeds. Await `shutdown` before you check its effects.
+///
+/// Create `zklock_once` in your migrations, or tests block each other.
 ///
 /// The outermost call counts as BEGIN. Its inner locks therefore need READ COMMITTED as they would in production, where
 /// the call has its own `isolation` or the default level of the pool.
