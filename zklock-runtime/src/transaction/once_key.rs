@@ -30,8 +30,7 @@ pub struct Once {
     same: Option<String>,
     /// What the call's record stores for `same`, which is the [`keyed_hash`] of that text.
     pub(crate) parameters: Option<String>,
-    /// The locked path, as it is stored in the `zklock_once` table. If the call locks several
-    /// paths, this is one string that identifies all of them.
+    /// The locked paths, in the form that [`stored_paths`] returns.
     pub(crate) path: String,
     paths: Paths,
     /// Whether the record of a call with other paths counts as this call's.
@@ -158,10 +157,15 @@ impl Once {
     /// Returns whether a record with `path` may belong to this request. One common path is enough, so a
     /// function can gain or lose a lock and keep its keys.
     ///
-    /// A call without a key is identified by its scope alone, and a hashed list cannot be compared.
+    /// A call without a key is identified by its scope alone. A common path that the record does not name cannot
+    /// count, because the call then looks the same as another request that has reused the key.
     pub(crate) fn accepts_path(&self, path: &str) -> bool {
-        if self.accepts_any_path || self.key.is_empty() || path.starts_with(HASHED) {
+        if self.accepts_any_path || self.key.is_empty() {
             return true;
+        }
+        // Releases before 0.4 stored only the hash of a long list.
+        if path.starts_with(HASHED) {
+            return path == stored(&self.paths.name());
         }
 
         // The paths of a list are joined with an extra `/`, so splitting removes all leading slashes but the first.
@@ -177,7 +181,6 @@ impl Once {
         same: Option<&str>,
         keep: Option<Duration>,
     ) -> Self {
-        let is_list = paths.iter().nth(1).is_some();
         let key = stored(key);
         let same = same.map(stored);
         let parameters = same.as_ref().map(|same| keyed_hash(&key, same));
@@ -198,7 +201,7 @@ impl Once {
             same,
             parameters,
             keep: keep.filter(|&keep| keep <= LONGEST_KEEP),
-            path: if is_list { stored(&paths.name()) } else { paths.first().as_str().to_owned() },
+            path: stored_paths(paths),
             paths: paths.clone(),
             accepts_any_path: false,
             first_path: paths.first().clone(),
@@ -292,6 +295,22 @@ fn stored(text: &str) -> String {
 
 const HASHED: &str = "sha256:";
 
+/// Returns as many whole paths from the start of [`Paths::name`] as fit into a record. One path always fits.
+///
+/// A hash would cover the whole list, but could not show that a repeat with a further path has a path in common with
+/// the first call. Release 0.3.0 would also replay such a record for any paths.
+fn stored_paths(paths: &Paths) -> String {
+    let mut text = paths.first().as_str().to_owned();
+    for path in paths.iter().skip(1).map(LockPath::as_str) {
+        if text.len() + 1 + path.len() > LONGEST {
+            break;
+        }
+        text.push('/');
+        text.push_str(path);
+    }
+    text
+}
+
 /// Returns the hash that a record stores in place of `same`. Both arguments are in their stored form, so
 /// neither contains a NUL.
 ///
@@ -354,13 +373,23 @@ mod tests {
     #[test]
     fn g14_a_record_must_share_one_whole_path_with_the_call() {
         let once = call(&["/a/1", "/b/2"], "key", "");
-        for path in ["/a/1", "/b/2", &once.path, "/0//b/2//c", &stored(&"/c/".repeat(200))] {
+        for path in ["/a/1", "/b/2", &once.path, "/0//b/2//c"] {
             assert!(once.accepts_path(path), "{path}");
         }
-        for path in ["/a", "/a/10", "/a/1/b/2", "/x/b/2", "/a//1", "/a/2//b/1"] {
+        for path in ["/a", "/a/10", "/a/1/b/2", "/x/b/2", "/a//1", "/a/2//b/1", &stored(&"/c/".repeat(200))] {
             assert!(!once.accepts_path(path), "{path}");
         }
         assert!(call(&["/a"], "", "").accepts_path("/b"));
+    }
+
+    #[test]
+    fn g14_a_record_names_the_whole_paths_that_fit() {
+        let path = |letter: &str, length: usize| format!("/{}", letter.repeat(length - 1));
+        let first = path("a", 255);
+
+        let fitting = path("b", 256);
+        assert_eq!(call(&["/c", &fitting, &first], "key", "").path, format!("{first}/{fitting}"));
+        assert_eq!(call(&["/c", &path("b", 257), &first], "key", "").path, first);
     }
 
     #[test]

@@ -70,10 +70,6 @@ fn check_keys(history: &History, facts: &Facts, found: &mut Vec<Violation>) {
     }
 }
 
-/// A record has only the hash of a list beyond 512 bytes, so it accepts a repeat with any paths. Up to this many paths
-/// always fit.
-const MOST_STORED_PATHS: usize = 24;
-
 fn check_replay(history: &History, facts: &Facts, replay: &Replay) -> Option<Violation> {
     let Replay { key, paths, author, transaction } = replay;
     let Some(author) = *author else {
@@ -86,7 +82,7 @@ fn check_replay(history: &History, facts: &Facts, replay: &Replay) -> Option<Vio
     let has_committed = has_left_rows(history, facts, author) && !scope.is_rolled_back_by_body();
 
     let has_same_path = *paths == scope.paths || paths.iter().any(|path| scope.paths.contains(path));
-    let is_same_request = scope.key == Some(*key) && (has_same_path || scope.paths.len() > MOST_STORED_PATHS);
+    let is_same_request = scope.key == Some(*key) && has_same_path;
     let is_true = is_same_request && (is_own_record || has_committed);
     (!is_true)
         .then(|| Rule::FalseReplay.because(format!("key {key} has returned the result of scope {author}")))

@@ -1,5 +1,3 @@
-use std::ops::Range;
-
 use zklock::{Error, LockPath, zk_lock};
 use zklock_fixtures::{Outcome, Problem};
 
@@ -58,7 +56,7 @@ async fn order(
     locks = shop.locks,
     transactional
 )]
-async fn settle(shop: &Shop, ids: Range<i64>, key: &str, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
+async fn settle(shop: &Shop, ids: Vec<i64>, key: &str, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
     insert_payment(tx, key, 1).await
 }
 
@@ -129,16 +127,47 @@ async fn g14_a_key_that_has_committed_under_other_paths_is_refused() -> Outcome 
     let by_hand = other.locks.mutex("/accounts/2").once("pay", "a");
     reuse(by_hand.run(&shop.pool, async |tx: &mut Connection| insert_payment(tx, "a", 5).await).await);
 
-    let short = settle(&shop, 1..3, "short").await?;
-    assert_eq!(settle(&shop, 2..4, "short").await?, short);
-    assert_eq!(settle(&shop, 2..60, "short").await?, short);
-    reuse(settle(&shop, 3..5, "short").await);
-    reuse(settle(&shop, 3..60, "short").await);
+    let short = settle(&shop, (1..3).collect(), "short").await?;
+    assert_eq!(settle(&shop, (2..4).collect(), "short").await?, short);
+    assert_eq!(settle(&shop, (2..60).collect(), "short").await?, short);
+    reuse(settle(&shop, (3..5).collect(), "short").await);
+    reuse(settle(&shop, (3..60).collect(), "short").await);
+    assert_eq!(shop.count("payments").await?, 2);
+    Ok(())
+}
 
-    // The record has only a hash of this list.
-    let long = settle(&shop, 1..60, "long").await?;
-    assert_eq!(settle(&shop, 70..71, "long").await?, long);
-    assert_eq!(shop.count("payments").await?, 3);
+#[tokio::test]
+async fn g14_a_list_that_is_too_long_for_its_record_is_not_replayed_for_other_paths() -> Outcome {
+    let shop = open().await?;
+    let first = settle(&shop, (100..140).collect(), "a").await?;
+    reuse(settle(&shop, (200..240).collect(), "a").await);
+    reuse(settle(&shop, (200..201).collect(), "a").await);
+
+    assert_eq!(settle(&shop, (100..140).rev().collect(), "a").await?, first);
+    for ids in [99..141, 101..140, 100..101] {
+        assert_eq!(settle(&shop, ids.collect(), "a").await?, first);
+    }
+    // The record has no room for the only common path.
+    let message = reuse(settle(&shop, (139..141).collect(), "a").await);
+    assert!(message.contains("only the first paths"), "{message}");
+    assert_eq!(shop.count("payments").await?, 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn g14_the_hashed_list_of_an_earlier_release_is_replayed_only_for_that_list() -> Outcome {
+    /// What release 0.3.0 stores for the accounts 100 to 139.
+    const HASH: &str = "sha256:64f47477ca3bf2104a75d194c9a97e011d85bf56475e143b647924765478f7f1";
+
+    let shop = open().await?;
+    let first = settle(&shop, (100..140).collect(), "a").await?;
+    shop.run(&format!("UPDATE zklock_once SET path = '{HASH}'")).await?;
+
+    assert_eq!(settle(&shop, (100..140).rev().collect(), "a").await?, first);
+    for ids in [200..240, 200..201, 100..141] {
+        reuse(settle(&shop, ids.collect(), "a").await);
+    }
+    assert_eq!(shop.count("payments").await?, 1);
     Ok(())
 }
 

@@ -199,7 +199,8 @@ fn decode_record<R>(once: &Once, record: &Record, codec: &ResultCodec<R>) -> Res
     }
     if !once.accepts_path(&record.path) {
         return Err(reused(format!(
-            "it has committed under another path, \"{}\", and a repeat must lock at least one path of the first call",
+            "it has committed under another path, \"{}\", and a repeat must lock at least one path that this record \
+             names. Of a list beyond 512 bytes, a record has only the first paths, or a hash that needs the same list",
             record.path
         )));
     }
