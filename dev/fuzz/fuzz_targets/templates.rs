@@ -11,7 +11,11 @@ use proc_macro2::Span;
 use syn::{LitStr, Signature, parse_quote};
 use zklock_runtime::LockPath;
 
-use self::{errors::Errors, parse::injected::Injected, template::Template};
+use self::{
+    errors::Errors,
+    parse::injected::Injected,
+    template::{Part, Template},
+};
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
     let signature: Signature = parse_quote!(async fn pay(&self, id: u64, order: &Order));
@@ -22,11 +26,21 @@ libfuzzer_sys::fuzz_target!(|text: &str| {
     let path = Template::parse(&source, None, &signature, &injected, &mut errors);
     // At run time, only the length of a filled template is checked. The macro must therefore refuse
     // all other text that `LockPath` would refuse.
-    let filled = path.without_values().replace("{}", "7");
+    let filled = fill(&path);
     if errors.is_empty() && filled.len() <= 480 {
         assert!(LockPath::new(&filled).is_ok(), "{filled:?} is invalid");
     }
 });
+
+/// Returns the path that `template` yields if every value is 7.
+fn fill(template: &Template) -> String {
+    let mut path = String::new();
+    for segment in &template.segments {
+        path.push('/');
+        path.extend(segment.iter().map(|part| if let Part::Text(text) = part { text.as_str() } else { "7" }));
+    }
+    path
+}
 
 /// Describes a function without `#[tx]` and `#[guard]` parameters. The real module depends on most of
 /// the macro crate.

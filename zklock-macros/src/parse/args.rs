@@ -6,15 +6,8 @@ use proc_macro2::{Ident, Span};
 use syn::{Expr, ExprPath};
 
 use super::{
-    blocking::Blocking,
-    job::JobArgs,
-    kind::KindArg,
-    once::{OnceArgs, flat::FlatOnce},
-    path::PathArg,
-    retry::RetryArgs,
-    transactional::Transactional,
-    until_commit::UntilCommitArg,
-    values::Limit,
+    blocking::Blocking, job::JobArgs, kind::KindArg, once::OnceArgs, path::PathArg, retry::RetryArgs,
+    transactional::Transactional, until_commit::UntilCommitArg, values::Limit,
 };
 
 /// The options in the parentheses of the attribute, as the user wrote them.
@@ -46,16 +39,15 @@ pub(crate) struct Args {
     pub(crate) ignore_transactions: Option<Span>,
     /// The span of the word `once`, and the options in its parentheses.
     pub(crate) once: Option<(Span, OnceArgs)>,
-    pub(crate) flat_once: FlatOnce,
     pub(crate) locks: Option<Expr>,
     pub(crate) on_error: Option<ExprPath>,
     pub(crate) krate: Option<syn::Path>,
 }
 
 impl Args {
-    /// Returns the span of the word `once`, if the user wrote it in any spelling.
+    /// Returns the span of the word `once`, if the function has that option.
     pub(crate) fn once_span(&self) -> Option<Span> {
-        self.once.as_ref().map(|(span, _)| *span).or(self.flat_once.span)
+        self.once.as_ref().map(|(span, _)| *span)
     }
 }
 

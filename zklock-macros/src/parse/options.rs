@@ -13,7 +13,7 @@ use super::{
     java, job,
     kind::KindArg,
     list::{Key, entries},
-    once::{self, OnceArgs, flat::FlatOnce},
+    once::{self, OnceArgs},
     path::PathArg,
     transactional::{Isolation, Transactional},
     until_commit::UntilCommitArg,
@@ -265,12 +265,7 @@ fn option(args: &mut Args, key: &Key, input: ParseStream<'_>, errors: &mut Error
         return (option.parse)(args, key, input, errors);
     }
 
-    if FlatOnce::OPTIONS.iter().any(|name| key == name) {
-        let parse = |values: &mut OnceArgs| once_option(values, &Key::Word(key.clone()), input, errors);
-        return args.flat_once.parse_option(key, input, parse);
-    }
-
-    let message = if key == "scope" {
+    let message = if ["name", "same", "keep", "scope"].iter().any(|name| key == name) {
         once::misplaced(key)
     } else if TRANSACTIONAL.iter().any(|option| key == option.name) {
         let value = if key == "unfenced" || key == "requires_new" { "" } else { " = .." };
@@ -330,7 +325,7 @@ fn transactional_option(
 
 fn once(args: &mut Args, key: &Ident, input: ParseStream<'_>, errors: &mut Errors) -> syn::Result<()> {
     if !input.peek(Paren) {
-        return args.flat_once.parse_key(key, input);
+        return Err(syn::Error::new(key.span(), once::WITHOUT_PARENTHESES));
     }
 
     let content;

@@ -67,24 +67,4 @@ impl Path {
             Self::List(paths) => paths.iter().all(|(path, _)| path.is_constant()),
         }
     }
-
-    /// Returns the template with `{}` for each placeholder, or `None` if there is no path or an
-    /// expression builds it.
-    ///
-    /// The templates of a list are sorted, so reordering the list in the attribute does not change
-    /// the result.
-    pub(super) fn without_values(&self) -> Option<String> {
-        match self {
-            Self::Template(template) => Some(template.without_values()),
-            Self::Expression(_) | Self::NoLock => None,
-            Self::List(paths) => {
-                let mut all =
-                    paths.iter().map(|(path, _)| path.without_values()).collect::<Option<Vec<_>>>()?;
-                all.sort_unstable();
-                // Each template starts with `/`, so the separator becomes `//`. The result is
-                // unambiguous because no valid path contains `//`.
-                Some(all.join("/"))
-            }
-        }
-    }
 }

@@ -1,6 +1,4 @@
-//! Parses the options inside `once(..)`. `flat` recognizes those that were written outside of it.
-
-pub(crate) mod flat;
+//! Parses the options inside `once(..)`.
 
 use std::time::Duration;
 
@@ -8,6 +6,19 @@ use proc_macro2::Ident;
 use syn::{Expr, LitStr, Token, ext::IdentExt, parenthesized, parse::ParseStream, token::Paren};
 
 use super::values::{self, Limit, ungrouped};
+
+/// The error for `once` and `once = ".."`, which must never compile.
+///
+/// Release 0.1 stored the keys of these spellings under the path's template or under the path itself, with the
+/// function's Rust path as their name. If they silently got another scope, a repeated request would run again.
+/// `docs/internals/formats.md` describes the records.
+pub(super) const WITHOUT_PARENTHESES: &str = "`once` takes its options in parentheses, as in \
+    `once(name = \"pay\", key = \"{key}\")`. If this function has stored keys, their requests would run again unless \
+    `name` and `scope` select their records, which this query lists:\n\n    \
+    SELECT DISTINCT function_name, template FROM zklock_once\n\n\
+    Leave the text of the key, `same` and `keep` as it is, and write the function's `function_name` as the `name`. \
+    Write its `template` as the `scope`, such as `scope = \"/accounts/{}\"`. If the function has no key, or if an \
+    expression builds any of its paths, write `scope = path` instead. Keep the `name` and the `scope` from then on";
 
 /// The options inside `once(..)`, as the user wrote them.
 #[derive(Default)]

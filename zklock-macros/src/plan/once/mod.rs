@@ -1,8 +1,4 @@
 //! Checks the options of `once(..)` against the function's parameters and its path.
-//!
-//! `flat` prints the replacement for a `once` without parentheses.
-
-mod flat;
 
 use proc_macro2::{Ident, Span};
 use syn::{LitStr, Signature};
@@ -43,7 +39,6 @@ pub(super) fn plan(
     injected: &Injected,
     errors: &mut Errors,
 ) -> Option<Once> {
-    flat::report(args, path, function, injected, errors);
     let (span, written) = args.once.as_ref()?;
 
     if !written.name_seen {

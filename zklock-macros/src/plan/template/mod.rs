@@ -76,19 +76,6 @@ impl Template {
         this
     }
 
-    /// Returns the template with `{}` for each placeholder, so that renaming an argument does not
-    /// change the result.
-    pub(crate) fn without_values(&self) -> String {
-        let mut text = String::new();
-        for segment in &self.segments {
-            text.push('/');
-            for part in segment {
-                text.push_str(if let Part::Text(text) = part { text } else { "{}" });
-            }
-        }
-        text
-    }
-
     /// Checks the rules for lock paths that do not depend on the placeholder values. `LockPath`
     /// checks the remaining rules at run time.
     fn check(&self, text: &str, argument: Option<&Ident>, errors: &mut Errors) {
