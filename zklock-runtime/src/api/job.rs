@@ -206,7 +206,7 @@ impl OncePerJob {
         call: Option<JobCall>,
     ) -> BoxFuture<'static, Result<Option<JobRun>, Error>> {
         let function = body.trim_end_matches("::{{closure}}");
-        let is_unnamed_closure = function != body && !self.lock.has_name();
+        let is_unnamed_closure = function != body && self.lock.name.is_none();
         let location = is_unnamed_closure.then_some(self.created_at);
         job::start(
             self.lock.job_request(function),

@@ -158,10 +158,10 @@ impl OnceCall {
             once.rename(&function);
         }
 
-        let request = lock.transaction_request().and_then(|request| {
-            let owner = owner(request.options.function, created_at);
-            request.locks.databases().once_names().claim(&once, owner).map(|()| request)
-        });
+        let owner = owner(lock.name, created_at);
+        let request = lock
+            .transaction_request()
+            .and_then(|request| request.locks.databases().once_names().claim(&once, owner).map(|()| request));
         closure::run(request, source, Some((Arc::new(once), answers())), body).await
     }
 }
@@ -169,9 +169,8 @@ impl OnceCall {
 /// Identifies a call of [`Lock::once`] by its location, unless the user has named the lock's `function`.
 ///
 /// The type of the body would not do, because it differs with each type of `Source` that its function takes.
-fn owner(function: &'static str, created_at: &'static Location<'static>) -> FunctionId {
-    let is_named = !["mutex", "read", "write", "permit"].contains(&function);
-    let (name, location) = if is_named { (function, None) } else { ("Lock::once", Some(created_at)) };
+fn owner(function: Option<&'static str>, created_at: &'static Location<'static>) -> FunctionId {
+    let (name, location) = function.map_or(("Lock::once", Some(created_at)), |name| (name, None));
     FunctionId { name, location, instance: None, connection: None }
 }
 
