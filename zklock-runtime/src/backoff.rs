@@ -22,7 +22,6 @@ impl Backoff {
 
     /// Sleeps for a random part of the next pause, so that clients which failed together do not
     /// retry together. This needs a Tokio runtime with timers.
-    #[cfg(feature = "zookeeper")]
     pub(crate) async fn pause(&mut self) {
         tokio::time::sleep(jitter(self.next_pause())).await;
     }

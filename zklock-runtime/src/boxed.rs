@@ -16,7 +16,6 @@ pub(crate) fn boxed<'a, T>(future: impl Future<Output = T> + Send + 'a) -> BoxFu
 
 /// Hides the type of a large future that several modules await. Inlining this function would give
 /// each of those modules its own copy of the future's code.
-#[cfg(any(feature = "redis", feature = "sqlx", feature = "zookeeper"))]
 #[inline(never)]
 pub(crate) fn outlined<'a, T>(future: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
     Box::pin(future)

@@ -22,7 +22,6 @@ use crate::{
 
 /// zklock does not learn when a holder's transaction ends. Beyond this many entries, it forgets the oldest holders
 /// of paths without an open call.
-#[cfg(feature = "sqlx")]
 const MOST_HOLDERS: usize = 1000;
 
 #[derive(Debug)]
@@ -117,7 +116,6 @@ pub(crate) struct CallPermit {
 
 impl CallPermit {
     /// Records that the caller's own transaction has got the paths, and will keep them after this call.
-    #[cfg(feature = "sqlx")]
     pub(crate) fn record_holder(&self) {
         let OpenCalls { holders, paths, .. } = &mut *self.limit.open.lock();
         holders.retain(|(_, path)| !self.paths.contains(path));

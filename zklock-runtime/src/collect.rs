@@ -18,7 +18,6 @@ pub(crate) fn append(text: &mut String, value: &dyn Display) -> Result<(), Strin
 }
 
 /// Returns the text of a value of the option `same`.
-#[cfg(feature = "sqlx")]
 pub(crate) fn same_text(value: &dyn Display) -> Result<String, crate::error::Error> {
     let mut text = String::new();
     let refused =
@@ -28,7 +27,6 @@ pub(crate) fn same_text(value: &dyn Display) -> Result<String, crate::error::Err
 }
 
 /// Fails if the JSON of `value` is too long. Other errors are left to the caller's own conversion.
-#[cfg(feature = "sqlx")]
 pub(crate) fn check_json_length<T: serde::Serialize + ?Sized>(value: &T) -> Result<(), String> {
     let mut sink = Sink { text: &mut String::new(), length: 0, capacity: 0 };
     let _ = serde_json::to_writer(&mut sink, value);
@@ -36,7 +34,6 @@ pub(crate) fn check_json_length<T: serde::Serialize + ?Sized>(value: &T) -> Resu
 }
 
 /// Returns the JSON of `value`, or the reason why there is none.
-#[cfg(feature = "sqlx")]
 pub(crate) fn json<T: serde::Serialize + ?Sized>(value: &T) -> Result<String, String> {
     let mut text = String::new();
     collect(&mut text, &|sink| serde_json::to_writer(sink, value).map_err(|error| error.to_string()))?;
@@ -85,7 +82,6 @@ impl fmt::Write for Sink<'_> {
 }
 
 /// `serde_json` guarantees that each piece is valid UTF-8.
-#[cfg(feature = "sqlx")]
 impl std::io::Write for Sink<'_> {
     fn write(&mut self, piece: &[u8]) -> std::io::Result<usize> {
         let text = str::from_utf8(piece).map_err(std::io::Error::other)?;
@@ -98,7 +94,6 @@ impl std::io::Write for Sink<'_> {
 }
 
 /// Reads a file of certificates or keys. Its path may name a device or a large file by mistake.
-#[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "zookeeper-tls"))]
 pub(crate) fn tls_file(path: impl AsRef<std::path::Path>) -> std::io::Result<Vec<u8>> {
     use std::io::{Error, Read};
 

@@ -4,8 +4,9 @@
 //! `docs/internals/architecture.md` in the repository describes the layers of this crate. Comments refer to
 //! zklock's promises by number, G1 to G15, which `docs/concepts/promises.md` defines.
 
-// Some test helpers are used only by the tests that start servers.
-#![cfg_attr(all(test, not(feature = "_all-tests")), allow(dead_code))]
+// A build with only some features leaves shared code unused. Only the full build reports unused code, so an item
+// needs a `cfg` only if it is public or cannot compile without that feature.
+#![cfg_attr(not(feature = "_all-tests"), allow(dead_code, unused_imports, unused_variables))]
 
 #[macro_use]
 mod debug;

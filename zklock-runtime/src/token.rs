@@ -91,7 +91,6 @@ impl Ensemble {
     /// clock, so they all count as one ensemble.
     pub const MEMORY: Self = Self(Uuid::nil());
 
-    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "memory is one ensemble"))]
     pub(crate) fn new(id: Uuid) -> Self {
         Self(id)
     }

@@ -4,8 +4,6 @@
 //! `is_retryable` too. They only decide whether another attempt may succeed. `call::retry` has already decided
 //! that it is safe.
 
-#![cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "no database, no attempt"))]
-
 use std::{cell::Cell, error::Error as StdError, iter::successors};
 
 use super::{EnclosingCall, failover};

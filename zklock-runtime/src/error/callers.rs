@@ -4,8 +4,6 @@
 //! with `requires_new`, a repeat of the enclosing call would commit that transaction again. The commit can also
 //! follow the error, so the error shares a [`CallEnd`] with each enclosing call, and reads it when it is asked.
 
-#![cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "no database, no transaction"))]
-
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},

@@ -35,7 +35,6 @@ pub(super) enum Reply {
     /// written or renewed meanwhile.
     Mistake,
     /// The process has connected, and is watching the heartbeats of sessions that look dead.
-    #[cfg(any(feature = "sqlx", feature = "redis"))]
     Watching,
     Other,
 }
@@ -74,7 +73,6 @@ impl Cause {
 
     /// Returns an explanation if rustls has refused a server's certificate for being an authority. In rustls 0.23, only the
     /// text of the error names that cause.
-    #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "zookeeper-tls"))]
     pub(crate) fn authority_as_server(error: &dyn fmt::Display) -> Option<&'static str> {
         error.to_string().contains("CaUsedAsEndEntity").then_some(
             "the server's certificate has `CA:TRUE`, as a self-signed one of `openssl req -x509` does, and rustls refuses \
@@ -92,20 +90,17 @@ impl Cause {
     ///
     /// `Cause::new` is enough for a `sqlx::Error::Database`, for an error reply of Redis and for an
     /// `Error` such as `Refused`, because the `reply` method recognizes those by their type.
-    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "the memory store does not use it"))]
     pub(crate) fn answered(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self { reply: Some(Reply::Other), ..Self::new(error) }
     }
 
     /// Like `answered`, for a replica or a read-only server. The message then advises the user to
     /// connect to the primary. The usual error codes for this state are recognized by `Cause::new`.
-    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only some stores report it"))]
     pub(crate) fn read_only(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self { reply: Some(Reply::ReadOnly), ..Self::new(error) }
     }
 
     /// Wraps the failure of a COMMIT that has not taken effect.
-    #[cfg(feature = "sqlx")]
     pub(crate) fn failed_commit(error: Box<dyn StdError + Send + Sync>) -> Self {
         #[cfg(feature = "postgres")]
         if error.downcast_ref().is_some_and(pg::is_trigger_refusal) {
@@ -115,7 +110,6 @@ impl Cause {
     }
 
     /// Wraps an error of any database library which says that the encoding cannot represent a text.
-    #[cfg(feature = "sqlx")]
     pub(crate) fn unencodable(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self { is_unencodable: true, ..Self::new(error) }
     }
@@ -130,7 +124,6 @@ impl Cause {
     }
 
     /// Like `answered`, for lock tables that are empty until the next call fills them.
-    #[cfg(feature = "sqlx")]
     pub(crate) fn empty_tables() -> Self {
         Self { reply: Some(Reply::Empty), ..Self::new("`zklock_server` is empty; the next call fills it") }
     }
@@ -141,7 +134,6 @@ impl Cause {
     }
 
     /// Returns the cause for a call that gives up while `connect_lazy` is freeing the locks of dead processes.
-    #[cfg(any(feature = "sqlx", feature = "redis"))]
     pub(crate) fn watching_sessions() -> Self {
         let reason = "another process seems to have ended without releasing its locks, and zklock watches it \
                       for its `session_timeout` before freeing them";
@@ -224,7 +216,6 @@ impl Cause {
 
     /// Returns a remark on roles if the database has denied access to one of zklock's tables, and otherwise
     /// an empty text.
-    #[cfg_attr(not(feature = "sqlx"), allow(clippy::unused_self, reason = "only databases have roles"))]
     pub(super) fn role_hint(&self) -> &'static str {
         #[cfg(feature = "sqlx")]
         if let Some(error @ sqlx::Error::Database(reply)) = self.error.downcast_ref()

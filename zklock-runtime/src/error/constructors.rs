@@ -66,7 +66,6 @@ impl Error {
 
     /// Builds the error for a transaction that may have ended early, because `source` kept zklock from checking. The
     /// message does not blame the body.
-    #[cfg(feature = "sqlx")]
     pub(crate) fn interrupted(path: LockPath, source: Cause) -> Self {
         let mut error = Self::ended(path, source);
         error.facts_mut().ending = Some(super::facts::Ending::Unchecked);
@@ -111,7 +110,6 @@ impl Error {
     }
 
     /// Builds the error for a mistake in the settings of a connection, such as those of TLS.
-    #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "zookeeper"))]
     pub(crate) fn cannot_connect(server: &str, mistake: impl std::fmt::Display) -> Self {
         Self::config(format!("cannot connect to {server}: {mistake}"))
     }

@@ -5,11 +5,9 @@ use super::code::{my, pg};
 use super::{Error, Topic};
 
 /// Follows the server's message, which is often the same for all of these causes.
-#[cfg(any(feature = "sqlx", feature = "redis"))]
 pub(crate) const ADVICE: &str = "; the login may be wrong, expired or disabled, so check the credentials";
 
 /// Follows `PgBouncer`'s message that its own logins keep failing, as they also do while the database is down.
-#[cfg(feature = "sqlx")]
 const POOLER_ADVICE: &str = "; check that the database behind PgBouncer is running and accepts connections. If \
                              it does, the login may be wrong, expired or disabled";
 

@@ -34,13 +34,11 @@ use std::{convert::Infallible, error::Error as StdError, time::Duration};
 
 #[cfg(feature = "axum")]
 pub(crate) use self::axum::KEY_HEADER;
-#[cfg(feature = "sqlx")]
-pub(crate) use self::callers::CallEnd;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) use self::cause::is_tls_mistake;
 pub(crate) use self::{
     attempt::FailedAttempt,
-    callers::EnclosingCall,
+    callers::{CallEnd, EnclosingCall},
     facts::{ErrorFacts, Topic},
 };
 pub use self::{

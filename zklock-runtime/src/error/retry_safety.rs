@@ -175,7 +175,6 @@ impl Error {
     /// `wait` already covers a busy lock and an outage. A deadlock lasts until the caller releases its own
     /// locks, and an overrun has used up the time that the caller was willing to spend. Repeating a refused
     /// call would keep it in memory, which `max_calls` must prevent.
-    #[cfg(feature = "sqlx")]
     pub(crate) fn is_worth_another_attempt(&self) -> bool {
         match self {
             Self::Busy { .. }
@@ -188,7 +187,6 @@ impl Error {
     }
 
     /// Returns `true` if this error guarantees that all writes of the transaction were rolled back.
-    #[cfg(feature = "sqlx")]
     pub(crate) fn is_rolled_back(&self) -> bool {
         matches!(
             self,

@@ -109,7 +109,6 @@ impl Contender for DelayedEntry {
         drop(done);
     }
 
-    #[cfg(feature = "postgres")]
     fn forbid_handover(&mut self) {
         if let Some(contender) = self.entry.contender() {
             contender.forbid_handover();

@@ -20,7 +20,6 @@ impl Hold {
 
     /// Returns `Ok` if a COMMIT may start. The lock must still be held, and the connection to the
     /// lock store must be up.
-    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "only transactions use it"))]
     pub(crate) fn may_commit(self: &Arc<Self>) -> Result<(), LostReason> {
         self.check()?;
         self.require_connection()
@@ -32,7 +31,6 @@ impl Hold {
 
     /// Changes the state from `Held` to `Committing`. Until the database has replied, neither this
     /// lock nor the same lock in an outer call can be taken away.
-    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "only transactions use it"))]
     pub(crate) fn start_commit(self: &Arc<Self>) -> Result<(), LostReason> {
         self.may_commit()?;
         self.enter_commit(Requires::Held)
@@ -43,7 +41,6 @@ impl Hold {
     ///
     /// The nested call may have re-entered a lock whose original holder has since released it. This
     /// method accepts that, because the lock stays in the store until the transaction ends.
-    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "only transactions use it"))]
     pub(crate) fn start_joined_commit(self: &Arc<Self>) -> Result<(), LostReason> {
         self.loss().map_or(Ok(()), Err)?;
         self.require_connection()?;

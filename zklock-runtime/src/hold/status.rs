@@ -73,7 +73,6 @@ impl Hold {
     }
 
     /// Returns `true` if the connection to the lock store is known to be down.
-    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "only transactions use it"))]
     pub(crate) fn is_disconnected(&self) -> bool {
         self.lease().is_some_and(|lease| !lease.is_connected())
             || self.parents().iter().any(|parent| parent.is_disconnected())

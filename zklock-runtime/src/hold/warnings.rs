@@ -12,7 +12,6 @@ pub(crate) enum Warning {
     LateRelease,
     FailedAbort,
     ForcedRelease,
-    #[cfg(feature = "zookeeper")]
     Broken,
 }
 

@@ -17,7 +17,6 @@ use super::tell;
 use crate::boxed::{BoxFuture, boxed};
 
 /// The name of the span in which `after_commit` work runs.
-#[cfg(feature = "sqlx")]
 const AFTER_COMMIT: &str = "after_commit";
 
 /// A handle that keeps a span open. It is empty, and allocates nothing, if the span is disabled.
@@ -83,7 +82,6 @@ impl SharedSpan {
     /// If other such work has led to the call, the new span starts a trace of its own. A chain of batches would
     /// otherwise nest its spans without a limit, and closing them would overflow the stack. `is_chained` says that
     /// the other work has awaited the call. If it has spawned a task instead, only the parents of the span show that.
-    #[cfg(feature = "sqlx")]
     pub(crate) fn start_after_commit(&self, is_chained: bool) -> Self {
         let Some(OpenSpan(parent)) = self.0.as_deref() else { return Self::default() };
 
@@ -109,7 +107,6 @@ impl SharedSpan {
 /// Returns whether the span `id` or one of its parents belongs to `after_commit` work. Only a subscriber that is
 /// built on a [`Registry`] reveals the parents. Under another subscriber, work that spawns its successor nests its
 /// spans without a limit, unless the application gives the spawned task a span with `parent: None`.
-#[cfg(feature = "sqlx")]
 fn is_inside_after_commit(id: &tracing::Id, subscriber: &Dispatch) -> bool {
     use tracing_subscriber::registry::LookupSpan as _;
 

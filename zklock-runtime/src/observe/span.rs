@@ -28,7 +28,6 @@ pub(crate) struct CallSpan(Option<Box<Enabled>>);
 #[derive(Default)]
 struct Enabled {
     /// The permit of `max_calls`. It is stored here, because only the span lasts for exactly one call.
-    #[cfg_attr(not(feature = "sqlx"), expect(dead_code, reason = "only transactions read the permit"))]
     permit: Option<CallPermit>,
     report: Option<Report>,
     /// The span in which the reaper and the call's tasks log.
@@ -117,7 +116,6 @@ impl CallSpan {
         }
     }
 
-    #[cfg(feature = "sqlx")]
     pub(crate) fn permit(&self) -> Option<&CallPermit> {
         self.0.as_ref()?.permit.as_ref()
     }

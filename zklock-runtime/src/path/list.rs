@@ -53,7 +53,6 @@ impl Paths {
 
     /// Returns a string that identifies this list. The paths are separated by `//`, which no path
     /// contains, so different lists have different names.
-    #[cfg(feature = "sqlx")]
     pub(crate) fn name(&self) -> String {
         let paths: Vec<_> = self.iter().map(LockPath::as_str).collect();
         paths.join("/")

@@ -14,7 +14,6 @@ pub(crate) fn of(held: &LockPath) -> LockPath {
 }
 
 /// Returns whether `path` has notes instead of a lock.
-#[cfg(any(feature = "sqlx", feature = "redis"))]
 pub(crate) fn is_for_notes(path: &str) -> bool {
     path.ends_with(SUFFIX)
 }

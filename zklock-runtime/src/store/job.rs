@@ -25,28 +25,15 @@ pub(crate) struct JobRequest {
     pub(crate) wait_until: Tick,
     /// Whether the request may wait behind others after `wait_until`, until `MIN_REQUEST_TIME` after the
     /// store's last reply. A long queue is no outage, but must not prolong a written `wait` (G13).
-    #[cfg_attr(
-        not(any(feature = "zookeeper", feature = "sqlx", feature = "redis")),
-        allow(dead_code, reason = "the memory store has no queue")
-    )]
     pub(crate) outlasts_queue: bool,
     /// Whether the caller has taken the job's lock. The store prefers such requests, because the lock's
     /// `timeout` would otherwise elapse behind the first reads of thousands of other jobs.
-    #[cfg_attr(
-        not(any(feature = "zookeeper", feature = "sqlx", feature = "redis")),
-        allow(dead_code, reason = "the memory store has no queue")
-    )]
     pub(crate) is_holder: bool,
     /// A reference that is alive while the request's call is in progress. During that time, the store
     /// writes the record back in the background if Redis loses it.
-    #[cfg_attr(
-        not(any(feature = "sqlx", feature = "redis")),
-        allow(dead_code, reason = "only Redis loses records")
-    )]
     pub(crate) call: Weak<()>,
 }
 
-#[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
 impl JobRequest {
     /// Returns when the request gives up, given the time of the store's last reply for any record.
     pub(crate) fn deadline(&self, last_reply: Tick) -> Tick {
@@ -148,7 +135,6 @@ impl Record {
 
 /// Parses the text of a stored number. Any other spelling, such as `+1`, gives a number that counts
 /// as damaged, because a compare-and-set on the text would never match it.
-#[cfg(any(feature = "zookeeper", feature = "sqlite", feature = "redis"))]
 pub(super) fn parse(text: &[u8]) -> i64 {
     let number = str::from_utf8(text).ok().and_then(|text| text.parse::<i64>().ok());
     number.filter(|number| number.to_string().as_bytes() == text).unwrap_or(-1)

@@ -237,13 +237,11 @@ impl Store for Lazy {
         self.forward(Tick::now() + ADMIN_WAIT, move |store| store.inspect(&path))
     }
 
-    #[cfg(feature = "sqlx")]
     fn ensemble(&self, wait_until: Tick) -> BoxFuture<'static, Result<crate::token::Ensemble, Error>> {
         self.forward(wait_until, move |store| store.ensemble(wait_until))
     }
 
     /// The real store is connected by now, because callers await `ensemble` before they call this.
-    #[cfg(feature = "sqlx")]
     fn chroot(&self) -> Option<&str> {
         self.0.store.get()?.chroot()
     }

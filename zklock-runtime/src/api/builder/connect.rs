@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-#[cfg(feature = "sqlx")]
 use futures_util::TryFutureExt as _;
 
 use super::{LocksBuilder, ServerOptions, address, warnings};
@@ -35,7 +34,6 @@ use crate::{
 pub(super) struct Target {
     attempt: Attempt,
     /// The operator's view of the store, or the reason why the address is unfit for operators.
-    #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
     pub(super) admin: Result<Arc<dyn crate::store::admin::AdminStore>, Error>,
 }
 
@@ -331,11 +329,6 @@ impl LocksBuilder {
 
 /// Translates the normalized address of a database for sqlx, or refuses it if one of its settings would be ignored.
 /// sqlx's parser must see only the result, because it logs the value of an unknown parameter.
-#[cfg(feature = "sqlx")]
-#[cfg_attr(
-    not(any(feature = "postgres", feature = "mysql")),
-    expect(clippy::unnecessary_wraps, reason = "sqlx itself refuses unknown parameters for SQLite")
-)]
 pub(crate) fn driver_address(url: &str) -> Result<String, Error> {
     #[cfg(feature = "postgres")]
     if let Some(reason) = warnings::environment::invalid_ssl_mode(url) {
@@ -360,10 +353,6 @@ fn with_expected_tls(url: &str) -> Result<String, String> {
 }
 
 /// Returns how long connecting to `url` may take, unless the builder sets another limit.
-#[cfg_attr(
-    not(any(feature = "postgres", feature = "mysql")),
-    expect(unused_variables, reason = "only the address of a database server has a time limit")
-)]
 pub(crate) fn default_connect_timeout(url: &str) -> Duration {
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     if let Some(timeout) = address::connect_timeout(&address::normalize(url)) {
@@ -373,7 +362,6 @@ pub(crate) fn default_connect_timeout(url: &str) -> Duration {
 }
 
 /// This message does not quote the chroot, which may contain a password.
-#[cfg(feature = "zookeeper")]
 const OPTION_IN_CHROOT: &str = "the path of the ZooKeeper address contains text that looks like an \
     option, such as `&tls=true`. That text is part of the chroot and secures nothing; options follow a `?`, \
     as in `?tls_ca=FILE` or `?acl=chroot`. Before you change the path, stop all services that \
@@ -404,17 +392,14 @@ fn supported_urls() -> String {
 
 /// The shortest allowed session timeout. ZooKeeper servers with the usual `tickTime` would not
 /// grant a shorter one anyway.
-#[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
 const SHORTEST_SESSION: Duration = Duration::from_secs(1);
 
 /// The longest session timeout that zklock requests, because ZooKeeper's protocol stores the
 /// milliseconds in an `i32`. With the usual settings, ZooKeeper grants at most 40 seconds.
-#[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
 const LONGEST_SESSION: Duration = Duration::from_millis(i32::MAX.unsigned_abs() as u64);
 
 /// Rejects a session timeout below `SHORTEST_SESSION`, and lowers one above `LONGEST_SESSION` to
 /// that limit.
-#[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
 fn checked_session_timeout(timeout: Duration) -> Result<Duration, Error> {
     if timeout >= SHORTEST_SESSION {
         return Ok(timeout.min(LONGEST_SESSION));
@@ -427,7 +412,6 @@ fn checked_session_timeout(timeout: Duration) -> Result<Duration, Error> {
 }
 
 fn start_background() -> Result<Arc<Background>, Error> {
-    #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
     crate::store::attempt::skip_ahead();
     let background = Background::start()
         .map_err(|error| Error::config(format!("cannot start zklock's background thread: {error}")))?;

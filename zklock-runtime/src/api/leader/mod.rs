@@ -393,7 +393,6 @@ async fn run_term(guard: Guard, work: &mut Work) -> Result<WorkResult, Error> {
 /// Returns `true` if only a change to the program can cure the error. Most `Refused` and `Config`
 /// errors do not count, because they report the state of a server or of a TLS file.
 fn is_mistake_in_program(error: &Error) -> bool {
-    #[cfg(feature = "zookeeper")]
     if error.is_about(crate::error::Topic::Acl) {
         return true;
     }

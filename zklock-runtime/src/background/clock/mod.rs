@@ -81,7 +81,6 @@ impl Tick {
     }
 
     /// Returns the time since this instant, or zero if it is in the future.
-    #[allow(dead_code, reason = "for stores with a server, and there may be none")]
     pub(crate) fn elapsed(self) -> Duration {
         Self::now().since(self)
     }

@@ -11,10 +11,8 @@ thread_local! {
 }
 
 /// Makes [`Tick::now`] on this thread follow the clock of the current runtime, until it is dropped.
-#[cfg_attr(not(any(feature = "sqlx", feature = "redis")), allow(dead_code, reason = "the queue uses it"))]
 pub(crate) struct SimulatedTime(());
 
-#[cfg_attr(not(any(feature = "sqlx", feature = "redis")), allow(dead_code, reason = "the queue uses it"))]
 impl SimulatedTime {
     pub(crate) fn start() -> Self {
         START.set(Some(Instant::now()));

@@ -5,14 +5,12 @@
 //! The opposite also happens. A joined call may be unable to confirm its own rollback, and the rollback of the whole
 //! transaction then proves that its writes are gone. The errors of joined calls learn of that proof in the same way.
 
-#[cfg(feature = "sqlx")]
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, atomic::AtomicBool};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
-use super::Frame;
-#[cfg(feature = "sqlx")]
-use super::{Body, current, polling::is_current};
-#[cfg(feature = "sqlx")]
+use super::{Body, Frame, current, polling::is_current};
 use crate::error::{EnclosingCall, Error};
 
 /// Tells the enclosing locked calls that a nested call's transaction may have been committed.
@@ -20,7 +18,6 @@ use crate::error::{EnclosingCall, Error};
 /// Dropping this value sets the `may_have_committed` flag of every enclosing call, so that none of them
 /// reports `rolled_back: true` later. The flag is not set if `undone` has confirmed a rollback.
 /// Using `Drop` covers every way in which the nested call can end.
-#[cfg_attr(not(feature = "sqlx"), expect(dead_code, reason = "no database, no transaction"))]
 pub(crate) struct Inside {
     outer: Option<Arc<Frame>>,
     is_undone: bool,
@@ -28,7 +25,6 @@ pub(crate) struct Inside {
     is_undone_for_joined: Option<Arc<AtomicBool>>,
 }
 
-#[cfg(feature = "sqlx")]
 impl Inside {
     /// Creates the value for the transaction that the call `frame` has begun.
     pub(super) fn of(frame: &Frame) -> Self {
@@ -49,7 +45,6 @@ impl Inside {
     }
 }
 
-#[cfg(feature = "sqlx")]
 impl Drop for Inside {
     fn drop(&mut self) {
         if self.is_undone {

@@ -186,7 +186,6 @@ impl Frame {
 
     /// Returns the frames of the `Guard::run` calls that are running inside the call whose lock is `owner`,
     /// and whose locks the transaction on `connection` does not keep yet. The innermost comes first.
-    #[cfg(feature = "sea-orm")]
     pub(crate) fn unkept_guards(&self, owner: &Arc<Hold>, connection: usize) -> Vec<&Self> {
         use super::Parent;
 

@@ -70,7 +70,6 @@ impl Periods {
     }
 
     /// Returns the `once` key of the period that contains `time`. `zklock_once` stores this text, so it must not change.
-    #[cfg(feature = "sqlx")]
     pub(super) fn key_at(&self, time: i64) -> String {
         let Due { start, date } = self.due_at(time);
         if self.is_dated() {

@@ -26,7 +26,6 @@ pub(super) struct RunRecord {
     pub(super) rules: Rules,
     pub(super) start: Record,
     /// Whether the previous attempt has left no outcome.
-    #[cfg_attr(not(feature = "sqlx"), expect(dead_code, reason = "no database, no transactional job"))]
     pub(super) follows_interruption: bool,
     /// The target of [`JobRequest::call`].
     pub(super) in_progress: Arc<()>,

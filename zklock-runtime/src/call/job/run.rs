@@ -33,7 +33,6 @@ impl JobRun {
         }
     }
 
-    #[cfg(feature = "sqlx")]
     pub(super) fn record(&self) -> &Arc<RunRecord> {
         &self.record
     }

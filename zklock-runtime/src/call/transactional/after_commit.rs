@@ -54,7 +54,6 @@ pub(crate) fn refuse(call: &Call) {
 }
 
 /// Records whether the running body is getting `connection` from a SeaORM savepoint.
-#[cfg(feature = "sea-orm")]
 pub(crate) fn set_orm_savepoint<DB: Database>(connection: &DB::Connection, is_savepoint: bool) {
     let (connection, depth) = position::<DB>(connection);
     if let Some(list) = WorkList::find(connection) {

@@ -48,7 +48,6 @@ const PERMANENT: [&str; 2] = ["42501", "25006"];
 #[derive(Debug)]
 pub struct ClaimedKey {
     once: Arc<Once>,
-    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL stores such results"))]
     table: Arc<str>,
     savepoint: Savepoint,
 }
@@ -221,10 +220,6 @@ impl ClaimedKey {
     }
 
     /// Replaces the `UNFINISHED` mark in the key's record with `answer`, and releases the savepoint.
-    #[cfg_attr(
-        not(feature = "postgres"),
-        expect(unused_variables, reason = "only PostgreSQL stores such results")
-    )]
     async fn store(&self, tx: &mut dyn DynTransaction, answer: &str) -> Result<(), Error> {
         let not_committed = |source| Error::not_committed(self.once.first_path.clone(), source);
         let refused = |reason: &dyn Display| {

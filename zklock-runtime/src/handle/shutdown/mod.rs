@@ -165,7 +165,6 @@ impl Locks {
 
     /// Makes `shutdown` wait until the result is dropped. A call that has given up its grant may be neither
     /// a holder nor a waiter for a while, and work that follows a commit is neither.
-    #[cfg(feature = "sqlx")]
     pub(crate) fn delay_shutdown(&self) -> Arc<()> {
         self.0.shutdown_delays.clone()
     }

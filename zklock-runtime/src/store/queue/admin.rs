@@ -90,7 +90,6 @@ pub(in crate::store) trait AdminClient: Sized + Send {
     }
 
     /// Returns whether a transaction lock has a break note. See [`AdminStore::has_break_note`].
-    #[cfg(feature = "sqlx")]
     fn find_break_note(
         &mut self,
         _writer: uuid::Uuid,
@@ -197,7 +196,6 @@ impl<S: AdminServer> AdminStore for S {
         })
     }
 
-    #[cfg(feature = "sqlx")]
     fn has_break_note(&self, writer: [u8; 16], attempt: [u8; 16]) -> crate::boxed::BoxFuture<'_, bool> {
         let [writer, attempt] = [writer, attempt].map(uuid::Uuid::from_bytes);
         let found = read(self, async move |connection| connection.find_break_note(writer, attempt).await);

@@ -24,14 +24,12 @@ mod deadlines;
 mod driver;
 mod expiry;
 mod failure;
-#[cfg(any(feature = "postgres", feature = "mysql"))]
 mod hold_back;
 pub(super) mod jobs;
 mod limits;
 mod poll;
 mod position;
 mod reconnect;
-#[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod reservation;
 pub(super) mod server;
 mod session;
@@ -46,9 +44,7 @@ mod waiters;
 
 pub(super) mod admin;
 
-#[cfg(any(feature = "postgres", feature = "mysql"))]
-use std::any::TypeId;
-use std::{sync::Arc, time::Duration};
+use std::{any::TypeId, sync::Arc, time::Duration};
 
 use tokio::sync::{oneshot, watch};
 
@@ -75,12 +71,8 @@ use crate::{
     path::LockPath,
 };
 
-#[cfg(any(feature = "postgres", feature = "mysql"))]
 use self::reservation::Reservation;
-#[cfg(any(feature = "postgres", feature = "mysql"))]
-use crate::path::list::Paths;
-#[cfg(feature = "sqlx")]
-use crate::token::Ensemble;
+use crate::{path::list::Paths, token::Ensemble};
 
 /// How long a caller waits for the reply to a request that does not acquire a lock, such as
 /// `inspect` or `set_permits`.
@@ -91,7 +83,6 @@ struct QueueStore {
     shared: Arc<Shared>,
     admin: Arc<dyn AdminStore>,
     jobs: jobs::requests::Senders,
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
     transaction_lock_database: Option<TypeId>,
     #[cfg(feature = "sqlx")]
     in_use: Box<dyn Fn() -> BoxFuture<'static, Option<super::InUse>> + Send + Sync>,
@@ -149,7 +140,6 @@ impl QueueStore {
             shared,
             admin,
             jobs,
-            #[cfg(any(feature = "postgres", feature = "mysql"))]
             transaction_lock_database: S::TRANSACTION_LOCK_DATABASE,
             #[cfg(feature = "sqlx")]
             in_use: Box::new(move || Box::pin(in_use(asked.clone(), lease))),
@@ -212,7 +202,6 @@ impl QueueStore {
 
 /// Lists the paths that have queue entries. It opens a separate connection so that a long list
 /// cannot delay heartbeats.
-#[cfg(feature = "sqlx")]
 async fn in_use<S: server::Server>(server: Arc<S>, session_timeout: Duration) -> Option<super::InUse> {
     use server::LockConnection;
 
@@ -237,28 +226,23 @@ impl Store for QueueStore {
         self.wait(request, || None)
     }
 
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
     fn transaction_lock_database(&self) -> Option<TypeId> {
         self.transaction_lock_database
     }
 
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
     fn reserve(&self, paths: Paths, request: &Request) -> Option<(Arc<Reservation>, Granting)> {
         let standby = Reservation::with_standby(&self.shared, paths, request.clone())?;
         Some((standby.reservation.clone(), self.wait(request.clone(), || standby.join())))
     }
 
-    #[cfg(feature = "postgres")]
     fn expected(&self, paths: &Paths) -> Option<reservation::Expected> {
         Some(self.shared.lock().expected(paths))
     }
 
-    #[cfg(feature = "postgres")]
     fn has_slow_queue(&self, path: &LockPath) -> bool {
         self.shared.lock().reservations.hold_backs.has_slow_queue(path)
     }
 
-    #[cfg(feature = "postgres")]
     fn has_moving_queue(&self, path: &LockPath) -> bool {
         self.shared.lock().queues.is_moving(path, Tick::now())
     }
@@ -271,7 +255,6 @@ impl Store for QueueStore {
         self.ask(AdminCommand::Inspect(path.clone()))
     }
 
-    #[cfg(feature = "sqlx")]
     fn ensemble(&self, _: Tick) -> BoxFuture<'static, Result<Ensemble, Error>> {
         let state = self.shared.lock();
         let ensemble = if state.is_closed { Err(Error::closed()) } else { Ok(state.ensemble) };

@@ -1,10 +1,5 @@
 //! The interface between the queue engine and a server. `batch` has the messages that they exchange most.
 
-#![cfg_attr(
-    not(all(feature = "postgres", feature = "mysql", feature = "sqlite", feature = "redis")),
-    allow(dead_code, reason = "each server uses only a part of this interface")
-)]
-
 mod batch;
 
 use std::time::Duration;
@@ -42,7 +37,6 @@ pub(crate) trait Server: Send + Sync + 'static {
 
     /// The `TypeId` of the sqlx database, such as `Postgres`, if a transaction on that database can take
     /// these locks itself, without going through the queue.
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
     const TRANSACTION_LOCK_DATABASE: Option<std::any::TypeId> = None;
 
     /// Describes the server for error messages. The text never contains a password.
@@ -169,7 +163,6 @@ pub(crate) trait LockConnection: Sized + Send + 'static {
     /// Returns all paths that have queue entries, or `None` after an error. The cleanup of old
     /// fence rows keeps the rows of these paths. It assumes that every token issued after this
     /// call, on any path, is higher than all tokens issued before.
-    #[cfg(feature = "sqlx")]
     fn paths(&mut self) -> impl Future<Output = Option<Vec<String>>> + Send;
 
     /// Returns the first 1000 entries in the queue of a path. For a semaphore, each entry's `Kind`

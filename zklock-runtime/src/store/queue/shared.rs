@@ -10,11 +10,10 @@ use std::{
 use tokio::sync::{Notify, oneshot};
 use uuid::Uuid;
 
-#[cfg(any(feature = "postgres", feature = "mysql"))]
-use super::reservation::Reservations;
 use super::{
     deadlines::Deadlines,
     limits::Limits,
+    reservation::Reservations,
     server::{Amendment, Batch, GrantState, Reply},
     state::{self, Overdue, QueueState, Refusal, StuckRelease},
     waiters::Waiter,
@@ -81,7 +80,6 @@ pub(super) struct State {
     /// the database that stores the locks.
     pub(super) session: Uuid,
     /// The paths on which a transaction of this process holds or attempts a transaction lock.
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(super) reservations: Reservations,
     /// Set after an attempt to take a lock inside a user's transaction has shown that this database
     /// does not support it. Calls then use the queue, and try again only after a pause.
@@ -142,7 +140,6 @@ impl Shared {
             unready_until: Tick::from_nanos(0),
             is_closed: false,
             session,
-            #[cfg(any(feature = "postgres", feature = "mysql"))]
             reservations: Reservations::default(),
             is_unfit: false,
             has_freed: false,
@@ -392,10 +389,6 @@ fn fail_releases(releases: Vec<StuckRelease<Done>>) {
 impl State {
     /// Returns the locks that calls of this process have taken inside their transactions. These
     /// locks have no queue entry.
-    #[cfg_attr(
-        not(any(feature = "postgres", feature = "mysql")),
-        expect(clippy::unused_self, reason = "only PostgreSQL and MySQL have transaction locks")
-    )]
     fn holds_of_transactions(&self) -> Vec<Holder> {
         #[cfg(any(feature = "postgres", feature = "mysql"))]
         return self.reservations.holders().cloned().collect();

@@ -12,12 +12,10 @@ use crate::{
 /// The start of the `path` of a break note, which no lock path can have. A break note is a row in
 /// `zklock_permits` that tells a holder why its connection was closed. Its `permits` column has the
 /// time of the break in seconds since 1970.
-#[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(in crate::store) const BREAK_NOTE: &str = "broken:";
 
 /// How long a break note is kept. A holder that is paused for longer has normally lost its session,
 /// and gets `Error::Lost` for that reason.
-#[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(in crate::store) const BREAK_NOTE_SECONDS: u32 = 24 * 60 * 60;
 
 /// Decodes a queue entry. The columns are the path, the ticket, the session, the kind, the identity,

@@ -32,7 +32,6 @@ pub(in crate::store) struct Rule {
 }
 
 impl Rule {
-    #[cfg(any(feature = "postgres", feature = "sqlite"))]
     pub(in crate::store) fn of(batch: &Batch) -> Self {
         Self::with_predecessor(batch, &format!("(SELECT a.ticket {AHEAD} ORDER BY a.ticket DESC LIMIT 1)"))
     }
@@ -85,7 +84,6 @@ pub(in crate::store) fn tries(joins: &[Join]) -> Vec<i64> {
 }
 
 /// Returns the ids of the new lock requests that are for a semaphore.
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
 pub(in crate::store) fn permits(joins: &[Join]) -> Vec<i64> {
     joins.iter().filter(|join| matches!(join.kind, Kind::Permit(_))).map(|join| join.entry).collect()
 }

@@ -18,8 +18,6 @@ pub(super) mod text;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) mod tls;
 
-pub(crate) use self::address::at_address;
-pub(crate) use self::home::Home;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) use self::text::numbers;
 #[cfg(all(
@@ -27,6 +25,7 @@ pub(crate) use self::text::numbers;
     any(feature = "postgres", feature = "mysql")
 ))]
 pub(crate) use self::tls::prepare_tls;
+pub(crate) use self::{address::at_address, home::Home};
 pub(super) use super::queue::server;
 
 /// The maximum number of queue rows that one transaction deletes when it removes the lock requests
@@ -40,7 +39,6 @@ impl server::Failure for sqlx::Error {
 }
 
 /// Warns that `server` belongs to a cluster with several writers, as the setting or extension `sign` shows.
-#[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) fn warn_about_writers(server: &str, sign: &str) {
     crate::observe::log!(warn: server, sign, "the server belongs to a cluster that can have several writers. \
         A lock on one node does not block a call on another; connect all services to the same node");

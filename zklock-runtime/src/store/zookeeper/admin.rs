@@ -20,8 +20,6 @@ use super::{
     session::{connect, io::Io},
     shared::{entries, permits},
 };
-#[cfg(feature = "sqlx")]
-use crate::token::Ensemble;
 use crate::{
     boxed::boxed,
     error::Error,
@@ -33,6 +31,7 @@ use crate::{
         },
         job::parse,
     },
+    token::Ensemble,
 };
 
 /// The number of reads that are sent before their replies are awaited.
@@ -179,7 +178,6 @@ impl<'a> Tree<'a> {
         }
     }
 
-    #[cfg(feature = "sqlx")]
     fn into_root(self) -> zk::Client {
         self.client.chroot("/").unwrap_or_else(|client| client)
     }

@@ -13,7 +13,6 @@ pub struct Address {
 }
 
 impl Address {
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) fn of_server(
         socket: Option<&std::path::PathBuf>,
         host: &str,

@@ -4,7 +4,6 @@ use super::abort::CommitOutcome;
 
 /// The reason why the database has rolled back a whole transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "mysql"), allow(dead_code, reason = "only InnoDB does so"))]
 pub enum Conflict {
     /// A deadlock, or a lock timeout with `innodb_rollback_on_timeout`.
     Deadlock,

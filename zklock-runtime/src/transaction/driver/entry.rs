@@ -7,7 +7,6 @@ use crate::transaction::{fence_row::Row, once_key::Once, spec::Isolation};
 
 /// The settings that BEGIN applies to a transaction.
 #[derive(Clone, Copy, Debug)]
-#[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL needs all fields"))]
 pub struct Limits {
     /// The time until the lock times out, or `None` if it has no timeout.
     pub(crate) remaining: Option<Duration>,
@@ -35,7 +34,6 @@ impl Limits {
     /// Returns the time until the lock times out plus the grace period, in milliseconds. This is
     /// the value for database timeouts that close the connection. They must fire after zklock's own
     /// rollback, because a rollback cannot be confirmed on a closed connection.
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) fn last_millis(&self) -> Option<u64> {
         self.remaining.map(|remaining| rounded_up(remaining.saturating_add(self.grace)))
     }
@@ -48,7 +46,6 @@ fn rounded_up(duration: Duration) -> u64 {
 /// The work of [`Driver::enter`](super::Driver::enter). Without rows and without a key, that method only finds out
 /// where the connection leads.
 #[derive(Clone, Copy, Debug, Default)]
-#[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only PostgreSQL has the function"))]
 pub struct Entry<'a> {
     /// The fence rows of the call. The step advances only the first one.
     pub(crate) rows: &'a [&'a Row],

@@ -25,7 +25,6 @@ pub(crate) trait Statements: Send {
     ) -> impl Future<Output = Result<Option<String>, Self::Error>> + Send;
 
     /// Converts the error of another connection.
-    #[cfg(feature = "postgres")]
     fn wrap(error: sqlx::Error) -> Self::Error;
 }
 
@@ -51,7 +50,6 @@ impl<DB: Driver> Statements for OnSqlx<'_, DB> {
         DB::run_statement(self.0, statement).await
     }
 
-    #[cfg(feature = "postgres")]
     fn wrap(error: sqlx::Error) -> sqlx::Error {
         error
     }

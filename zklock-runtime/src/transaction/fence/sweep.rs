@@ -241,7 +241,6 @@ async fn delete_with_retries<DB: Database>(
 }
 
 fn has_met_a_lock(error: &sqlx::Error) -> bool {
-    #[cfg(feature = "mysql")]
     if crate::error::code::my::is_locked(error) {
         return true;
     }

@@ -17,7 +17,6 @@ use crate::transaction::{
 /// Does the same as `once::finished_record` for a call in the open transaction on `connection`, and
 /// leaves that transaction as it was. `has_snapshot` says that the transaction has already run a
 /// query. After an error, the transaction may be aborted.
-#[cfg_attr(not(feature = "postgres"), expect(unused_variables, reason = "only PostgreSQL has schemas"))]
 pub(crate) async fn finished_record_beside<DB: Database>(
     connection: &mut DB::Connection,
     owner: OuterOwner<DB>,

@@ -27,7 +27,6 @@ use crate::{
 };
 
 /// An expression that identifies a server of PostgreSQL and its current database.
-#[cfg(feature = "postgres")]
 pub(crate) const POSTGRES_DATABASE: &str =
     "concat((date_part('epoch', pg_postmaster_start_time()) * 1000000)::int8, ' ', current_database())";
 
@@ -77,7 +76,6 @@ impl PoolState {
     }
 
     /// Returns whether the `table` that `connection` has missed was committed before, and used by this `Locks`.
-    #[cfg_attr(not(feature = "postgres"), expect(unused_variables, reason = "only PostgreSQL has schemas"))]
     pub(crate) async fn has_used_once_table<DB: Database>(
         &self,
         connection: &mut DB::Connection,
@@ -129,7 +127,6 @@ impl PoolState {
 
     /// Returns whether the qualified `table`, which `connection` lacks, is the one in which this pool stores its keys.
     /// A transaction of the application can be on another database than the pool.
-    #[cfg(feature = "postgres")]
     pub(crate) async fn is_own_once_table<DB: Database>(
         &self,
         connection: &mut DB::Connection,
@@ -146,10 +143,6 @@ impl PoolState {
 /// Returns whether `connection` looks for the table in the place where the earlier calls on its `pool` did.
 ///
 /// On MySQL, a hook can select a tenant's database with `USE`, and a new tenant has no table yet.
-#[cfg_attr(
-    not(feature = "mysql"),
-    allow(unused_variables, clippy::unused_async, reason = "the other databases keep their table")
-)]
 pub(crate) async fn is_in_usual_database<DB: Database>(
     connection: &mut DB::Connection,
     pool: &Pool<DB>,

@@ -3,16 +3,17 @@
 use std::sync::atomic::Ordering;
 
 use super::{state::PoolState, tables::ONCE_TABLE};
-use crate::transaction::driver::{Database, statements::Statement, symptoms};
-#[cfg(feature = "postgres")]
-use crate::transaction::driver::{DialectName, statements::OnSqlx};
+use crate::transaction::driver::{
+    Database, DialectName,
+    statements::{OnSqlx, Statement},
+    symptoms,
+};
 
 impl PoolState {
     /// Creates `table` under `name`, which may include a schema, unless the table exists.
     ///
     /// The caller decides whether automatic creation is allowed. In a transaction, the caller must also roll
     /// back to a savepoint after any outcome but [`Created::Yes`].
-    #[cfg_attr(not(feature = "postgres"), expect(unused_variables, reason = "only PostgreSQL has schemas"))]
     pub(crate) async fn create_table<DB: Database>(
         &self,
         connection: &mut DB::Connection,
@@ -99,7 +100,6 @@ pub(crate) enum Table {
 }
 
 impl Table {
-    #[cfg(feature = "postgres")]
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Fence => super::tables::TABLE,

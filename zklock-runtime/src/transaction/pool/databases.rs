@@ -32,10 +32,8 @@ pub(crate) struct Databases {
     pool_states: Arc<PoolStates>,
     once_names: Arc<OnceNames>,
     /// The runtime of zklock's background thread, or `None` while the builder owns this value.
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) background: Option<tokio::runtime::Handle>,
     /// Whether the builder has been given a `default_timeout`.
-    #[cfg(feature = "postgres")]
     has_chosen_timeout: bool,
     #[cfg(feature = "postgres")]
     until_commit: Arc<Context>,
@@ -50,9 +48,7 @@ impl Default for Databases {
             test_transaction: Vec::new(),
             pool_states: Arc::new(PoolStates::new(true)),
             once_names: Arc::default(),
-            #[cfg(any(feature = "postgres", feature = "mysql"))]
             background: None,
-            #[cfg(feature = "postgres")]
             has_chosen_timeout: false,
             #[cfg(feature = "postgres")]
             until_commit: Arc::default(),
@@ -110,7 +106,6 @@ impl Databases {
         self.allows_transaction_locks = are_allowed;
     }
 
-    #[cfg(feature = "postgres")]
     pub(crate) fn allows_transaction_locks(&self) -> bool {
         self.allows_transaction_locks
     }
@@ -118,7 +113,6 @@ impl Databases {
     /// Returns whether transactions on `pool` may take the locks of `store` themselves. Only the
     /// installed pool and its clones qualify, because another pool with the same URL may select a
     /// different schema or role.
-    #[allow(dead_code, reason = "a build with only SQLite has no transaction locks")]
     pub(crate) fn offers_transaction_locks<DB: Database>(&self, store: &dyn Store, pool: &Pool<DB>) -> bool {
         self.allows_transaction_locks
             && store.transaction_lock_database() == Some(TypeId::of::<DB>())
@@ -134,7 +128,6 @@ impl Databases {
         self.pools.get(&TypeId::of::<DB>())?.downcast_ref::<Pool<DB>>().cloned()
     }
 
-    #[cfg(feature = "postgres")]
     pub(crate) fn note_chosen_timeout(&mut self) {
         self.has_chosen_timeout = true;
     }

@@ -13,14 +13,12 @@
 //! can be abandoned safely.
 
 mod acquire;
-#[cfg(feature = "mysql")]
 mod availability;
 pub(crate) mod call_queue;
 pub(super) mod create_table;
 pub(super) mod databases;
 pub(super) mod declared_names;
 pub(crate) mod early;
-#[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) mod idle_limit;
 mod known_rows;
 mod lock_tables;

@@ -3,19 +3,17 @@
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod sql;
 
-#[cfg(feature = "sqlite")]
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) use self::sql::{connect_timeout, for_driver, plain_text};
-#[cfg(feature = "sqlite")]
-use crate::error::Error;
-use crate::typed::{
-    Slip, before_positional_fields, is_blank, is_quote, is_windows_path, may_be_base64, mentions_security,
-    without_secrets,
+use crate::{
+    error::Error,
+    typed::{
+        Slip, before_positional_fields, has_password_option, is_blank, is_quote, is_windows_path,
+        may_be_base64, mentions_security, split_scheme, without_secrets,
+    },
 };
-#[cfg(feature = "sqlx")]
-use crate::typed::{has_password_option, split_scheme};
 
 /// The URL schemes for which `normalize` removes surrounding blanks and corrects the case.
 /// ZooKeeper's `zk` is left out, because its parser refuses such mistakes and explains them.
@@ -88,7 +86,6 @@ fn is_existing_sqlite_file(url: &str) -> bool {
 /// Checks whether a database driver would mistake part of the password in `url` for a host, a
 /// database name or an option, and returns an explanation if so. The caller must then hide the
 /// errors of the driver and the server, because they could quote that part of the password.
-#[cfg(feature = "sqlx")]
 pub(super) fn misplaced_password(url: &str) -> Option<&'static str> {
     let (scheme, rest) = split_scheme(url);
     if scheme.starts_with("sqlite") {

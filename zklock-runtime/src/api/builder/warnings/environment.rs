@@ -66,7 +66,6 @@ pub(in crate::api::builder) fn invalid_ssl_mode(url: &str) -> Option<String> {
 }
 
 /// Returns `true` if `url` has the setting whose default comes from `variable`.
-#[cfg(feature = "postgres")]
 fn overrides(url: &str, variable: &str) -> bool {
     let without_fragment = url.split('#').next().unwrap_or_default();
     let Some(parts) = crate::typed::UrlParts::split(without_fragment) else { return false };
@@ -94,7 +93,6 @@ pub(super) fn check_certificates() {
 }
 
 /// Checks a variable that sqlx silently ignores unless it is a valid `T`.
-#[cfg(feature = "postgres")]
 fn check_parsed<T: std::str::FromStr>(name: &str, consequence: &str) {
     if let Some(value) = read(name).filter(|value| value.parse::<T>().is_err()) {
         let other = if value.is_empty() { "an empty value" } else { "an invalid value" };

@@ -13,12 +13,10 @@ mod sqlite;
 
 use std::collections::BTreeSet;
 
-#[cfg(feature = "zookeeper")]
-use crate::typed::{Slip, auth_name};
 use crate::{
     observe::log,
     sync::Mutex,
-    typed::{bounded, without_secrets},
+    typed::{Slip, auth_name, bounded, without_secrets},
 };
 
 /// Checks a normalized address. ZooKeeper's parser explains most mistakes itself, so its addresses are
@@ -42,7 +40,6 @@ pub(super) fn check_address(url: &str) {
 
 /// Checks a valid ZooKeeper address and its credentials. The servers accept any `digest` credentials,
 /// and treat mistyped ones as another user.
-#[cfg(feature = "zookeeper")]
 pub(super) fn check_zookeeper(url: &str, auth: &[(String, Vec<u8>)]) {
     warn_about_address(url, server::find_mistake(url));
     for (_, credentials) in auth.iter().filter(|(scheme, _)| scheme == "digest") {

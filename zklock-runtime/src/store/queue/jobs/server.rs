@@ -57,10 +57,6 @@ pub(crate) struct Exchange {
     pub(crate) change: Option<Change>,
     /// Whether the server may wait for a record that another transaction has locked. Otherwise it fails with a
     /// transient error, because a wait on the lock connection would delay heartbeats and locks.
-    #[cfg_attr(
-        not(any(feature = "postgres", feature = "mysql")),
-        allow(dead_code, reason = "for row locks")
-    )]
     pub(crate) may_wait: bool,
 }
 

@@ -48,7 +48,6 @@ pub(super) async fn connect(
 
 /// Returns the client library's settings, with the current contents of the TLS files. Every
 /// connection gets its settings here, so all are secured alike.
-#[cfg_attr(not(feature = "zookeeper-tls"), allow(clippy::unused_async))]
 pub(super) async fn connector(config: &Config) -> Result<zk::Connector, Error> {
     config.check_features()?;
 

@@ -92,7 +92,6 @@ async fn check(client: &zk::Client, node: &str) -> Result<(), zk::Error> {
 /// Returns `None` unless every client may create a marker, because a session without one would be
 /// missed. Also returns `None` if the servers support TTL nodes, whose tokens outlive their
 /// sessions, and if the id is a copy or was replaced, because older markers are then out of sight.
-#[cfg(feature = "sqlx")]
 pub(crate) async fn in_use(client: zk::Client, id_node: &IdNode) -> Option<crate::store::InUse> {
     let root = client.chroot("/").ok()?;
     let IdNode { ensemble, ref node, .. } = *id_node;

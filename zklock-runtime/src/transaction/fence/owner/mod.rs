@@ -23,9 +23,10 @@ use std::{
 
 use sqlx::{Connection, Pool};
 
-#[cfg(feature = "zookeeper")]
-pub(crate) use self::list::{chroot_digest, chroot_name};
-pub(crate) use self::marker::{Claimant, Permission};
+pub(crate) use self::{
+    list::{chroot_digest, chroot_name},
+    marker::{Claimant, Permission},
+};
 use super::CreateIn;
 use crate::{
     boxed::{boxed, outlined},

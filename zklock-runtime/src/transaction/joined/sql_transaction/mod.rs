@@ -136,7 +136,6 @@ impl SqlError {
     }
 
     /// Reverses [`from_sqlx`](Self::from_sqlx). The error of another library keeps its code on the way back.
-    #[cfg(feature = "postgres")]
     pub(crate) fn into_sqlx(self) -> sqlx::Error {
         match self.source.downcast() {
             Ok(error) => *error,
@@ -180,7 +179,6 @@ impl StdError for SqlError {
 /// A [`SqlTransaction`] as a trait object, so that `until_commit` is compiled once for all libraries.
 pub(crate) trait DynTransaction: Send {
     fn query<'a>(&'a mut self, sql: &'a str, parameters: &'a [&'a str]) -> BoxFuture<'a, Reply>;
-    #[cfg(feature = "postgres")]
     fn is_open(&mut self) -> bool;
     fn shared_id(&self) -> Option<usize>;
     fn connection(&mut self) -> Backend<'_>;
@@ -191,7 +189,6 @@ impl<T: SqlTransaction> DynTransaction for T {
         Box::pin(self.query_text(sql, parameters))
     }
 
-    #[cfg(feature = "postgres")]
     fn is_open(&mut self) -> bool {
         self.is_known_open()
     }
@@ -206,12 +203,10 @@ impl<T: SqlTransaction> DynTransaction for T {
 }
 
 /// Parses the value that a statement has returned.
-#[cfg(feature = "postgres")]
 pub(crate) fn from_json<T: serde::de::DeserializeOwned>(reply: &str) -> Result<T, SqlError> {
     serde_json::from_str(reply).map_err(|_| unexpected_reply())
 }
 
-#[cfg(feature = "postgres")]
 pub(crate) fn unexpected_reply() -> SqlError {
     SqlError::new(None, "a statement had an unexpected result; check the implementation of `SqlTransaction`")
 }

@@ -53,7 +53,6 @@ pub(crate) trait TransactionLock: Database + IdleLimit {
     fn is_permanent(error: &sqlx::Error) -> bool;
 }
 
-#[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL needs all fields"))]
 pub(crate) struct Attempt<'a, DB: Database> {
     /// The paths to lock, in byte order. The slice is never empty.
     pub(crate) targets: &'a [Target<'a>],
@@ -77,7 +76,6 @@ pub(crate) struct Target<'a> {
     /// The fence row to write. Its token is not known yet and is zero.
     pub(crate) row: Row,
     /// Whether the fence row may be missing, because this process has not used the path recently.
-    #[cfg_attr(not(feature = "mysql"), expect(dead_code, reason = "only MySQL creates rows in advance"))]
     pub(crate) is_new: bool,
 }
 
@@ -89,7 +87,6 @@ pub(crate) enum TakeOutcome {
     Busy,
     /// The transaction has the locks, but began before their previous holder did. Rolling back passes
     /// the locks on to the next waiter.
-    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL compares the times"))]
     GaveWay,
     /// A fence row could not be advanced.
     Refused,
@@ -97,7 +94,6 @@ pub(crate) enum TakeOutcome {
     /// the locks, or its isolation level takes the snapshot before the lock is acquired.
     Unsupported,
     /// The database function that takes the lock did not run.
-    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL has the function"))]
     NoFunction(Entered),
 }
 

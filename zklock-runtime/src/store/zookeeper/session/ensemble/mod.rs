@@ -70,7 +70,6 @@ pub(crate) async fn read(root: &zk::Client, config: &Config, acl: &NodeAcl) -> R
 }
 
 /// Returns the id that a service with this address uses, or `None` if it has yet to be created.
-#[cfg(feature = "sqlx")]
 pub(crate) async fn find(root: &zk::Client, config: &Config) -> Result<Option<IdNode>, Error> {
     let own = ChrootId::read(root, config).await;
     choose(root, config, &own.map_err(|error| failed(config, &chroot_id::node(config), error))?).await
