@@ -1,6 +1,6 @@
 //! The thread that runs heartbeats, the reaper and timers.
 
-use std::{io, sync::Arc, thread, time::Duration};
+use std::{io, mem::DropGuard, sync::Arc, thread, time::Duration};
 
 use tokio::{
     runtime::{Builder, Handle, Runtime},
@@ -34,20 +34,6 @@ pub(crate) struct Background {
     running: watch::Receiver<()>,
 }
 
-/// Owns the runtime until its thread has started.
-///
-/// If the thread cannot be spawned, the runtime is dropped inside the caller's async task. A plain
-/// drop would panic there, so this wrapper shuts the runtime down without waiting.
-struct UnstartedRuntime(Option<Runtime>);
-
-impl Drop for UnstartedRuntime {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
-
 impl Background {
     pub(crate) fn start() -> io::Result<Self> {
         let (stop, stopped) = oneshot::channel::<()>();
@@ -58,15 +44,16 @@ impl Background {
         let (timers, task) = Timers::new(Clock::System);
         handle.spawn(boxed(task));
 
-        let mut runtime = UnstartedRuntime(Some(runtime));
+        // If the thread cannot be spawned, the runtime is dropped inside the caller's async task. A plain
+        // drop would panic there, so the guard shuts the runtime down without waiting.
+        let runtime = DropGuard::new(runtime, Runtime::shutdown_background);
         thread::Builder::new().name("zklock".into()).spawn(move || {
-            if let Some(runtime) = runtime.0.take() {
-                // The receiver resolves with an error when the sender is dropped, which is the stop
-                // signal.
-                let _ = runtime.block_on(stopped);
-                // A DNS lookup that hangs must not keep the thread alive forever.
-                runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
-            }
+            let runtime = DropGuard::dismiss(runtime);
+            // The receiver resolves with an error when the sender is dropped, which is the stop
+            // signal.
+            let _ = runtime.block_on(stopped);
+            // A DNS lookup that hangs must not keep the thread alive forever.
+            runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
             drop(alive);
         })?;
 

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    mem::DropGuard,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, Waker},
@@ -40,7 +41,29 @@ impl Timers {
     /// Returns the timers and the future that drives them. The caller must spawn that future.
     pub(crate) fn new(clock: Clock) -> (Arc<Self>, impl Future<Output = ()>) {
         let timers = Arc::new(Self { table: Mutex::default(), earlier: Notify::new(), clock });
-        (timers.clone(), run(WakeOnDrop(timers)))
+        // The guard exists before the first poll, because a runtime may drop a task that it has never polled.
+        let running = DropGuard::new(timers.clone(), |timers| timers.end());
+        (timers, async move { running.run().await })
+    }
+
+    async fn run(&self) {
+        loop {
+            let next = self.wake_due();
+            tokio::select! {
+                () = self.clock.nap(next) => {}
+                () = self.earlier.notified() => {}
+            }
+        }
+    }
+
+    /// Wakes all timers once their task has been dropped, so that no caller sleeps forever.
+    fn end(&self) {
+        let all = {
+            let mut table = self.table.lock();
+            table.is_over = true;
+            std::mem::take(&mut table.queue)
+        };
+        wake(all.into_values());
     }
 
     pub(crate) fn clock(&self) -> &Clock {
@@ -83,30 +106,6 @@ fn wake(all: impl IntoIterator<Item = Waker>) {
         if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| waker.wake())).is_err() {
             log!(error: "a waker panicked; this is a bug in the async runtime or in \
                 a custom future");
-        }
-    }
-}
-
-/// Wakes all timers when the timer task is dropped, so that no caller sleeps forever.
-struct WakeOnDrop(Arc<Timers>);
-
-impl Drop for WakeOnDrop {
-    fn drop(&mut self) {
-        let all = {
-            let mut table = self.0.table.lock();
-            table.is_over = true;
-            std::mem::take(&mut table.queue)
-        };
-        wake(all.into_values());
-    }
-}
-
-async fn run(running: WakeOnDrop) {
-    loop {
-        let next = running.0.wake_due();
-        tokio::select! {
-            () = running.0.clock.nap(next) => {}
-            () = running.0.earlier.notified() => {}
         }
     }
 }

@@ -3,16 +3,10 @@
 //! zklock cannot stop the code that merely owns a guard, so a deadline would only let the next holder run beside
 //! that code. Such a guard therefore has a deadline only while `Guard::run` polls a future that zklock can drop.
 
-use std::{sync::Arc, time::Duration};
+use std::{mem::DropGuard, sync::Arc, time::Duration};
 
 use super::Hold;
 use crate::background::clock::Tick;
-
-/// The deadline of one `Guard::run`. Dropping this value lifts the deadline, unless it has already passed.
-pub(crate) struct RunLimit<'a> {
-    hold: &'a Arc<Hold>,
-    deadline: Tick,
-}
 
 impl Hold {
     /// Ends this hold after `timeout`, unless the returned value is dropped before. If a transaction keeps the lock,
@@ -20,7 +14,7 @@ impl Hold {
     ///
     /// Returns `None` if the hold already has a limit. That is its own `timeout`, or for the guard of an annotated
     /// function the one that started with the grant.
-    pub(crate) fn limit_run(self: &Arc<Self>, timeout: Option<Duration>) -> Option<RunLimit<'_>> {
+    pub(crate) fn limit_run(self: &Arc<Self>, timeout: Option<Duration>) -> Option<impl Drop> {
         if !self.has_plain_guard() || self.has_written_timeout() {
             return None;
         }
@@ -34,7 +28,18 @@ impl Hold {
         for part in self.parts() {
             part.update_runs(|deadlines| deadlines.push(deadline));
         }
-        Some(RunLimit { hold: self, deadline })
+        Some(DropGuard::new(deadline, |deadline| self.lift_limit(deadline)))
+    }
+
+    /// Removes the `deadline` of a run that has ended. A deadline that has already passed keeps its effect.
+    fn lift_limit(self: &Arc<Self>, deadline: Tick) {
+        for part in self.parts() {
+            part.update_runs(|deadlines| {
+                if let Some(index) = deadlines.iter().position(|other| *other == deadline) {
+                    deadlines.swap_remove(index);
+                }
+            });
+        }
     }
 
     /// Applies `change` to the deadlines of the runs in progress, and gives the hold the earliest of them.
@@ -55,18 +60,6 @@ impl Hold {
 
         if let Some(overseer) = self.overseer() {
             overseer.moved(self);
-        }
-    }
-}
-
-impl Drop for RunLimit<'_> {
-    fn drop(&mut self) {
-        for part in self.hold.parts() {
-            part.update_runs(|deadlines| {
-                if let Some(index) = deadlines.iter().position(|deadline| *deadline == self.deadline) {
-                    deadlines.swap_remove(index);
-                }
-            });
         }
     }
 }

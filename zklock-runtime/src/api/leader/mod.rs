@@ -4,7 +4,7 @@ mod stall;
 #[cfg(test)]
 mod tests;
 
-use std::{any::type_name, error::Error as StdError, sync::Arc, time::Duration};
+use std::{any::type_name, error::Error as StdError, mem::DropGuard, sync::Arc, time::Duration};
 
 use crate::{
     backoff::Backoff,
@@ -293,7 +293,10 @@ async fn lead(locks: Locks, path: LockPath, function: &'static str, mut work: Wo
 
         has_led = true;
         log!(info: %path, token = %guard.fencing_token(), "this process is now the leader");
-        let leadership = Leadership::report(&locks, &path, function);
+        let report = |is_leader| locks.notify(&Event::LeadershipChanged { function, path: &path, is_leader });
+        report(true);
+        // The guard also reports the end of the term if the `lead` future is cancelled.
+        let leadership = DropGuard::new(false, report);
         let done = run_term(guard, &mut work).await;
         drop(leadership);
 
@@ -348,28 +351,6 @@ async fn join_election(locks: &Locks, path: &LockPath, has_led: bool) -> Result<
         // its own attempts to reconnect, so these retries cause no extra traffic.
         let is_outage = matches!(error, Error::Unavailable { .. });
         pause(locks, if is_outage { PAUSE_BETWEEN_TERMS } else { PAUSE_AFTER_REFUSAL }).await;
-    }
-}
-
-/// Tells the observer when this process becomes the leader, and when it stops being the leader. The
-/// second event is sent on drop, so it is also sent if the `lead` future is cancelled.
-struct Leadership<'a> {
-    locks: &'a Locks,
-    path: &'a LockPath,
-    function: &'static str,
-}
-
-impl<'a> Leadership<'a> {
-    fn report(locks: &'a Locks, path: &'a LockPath, function: &'static str) -> Self {
-        locks.notify(&Event::LeadershipChanged { function, path, is_leader: true });
-        Self { locks, path, function }
-    }
-}
-
-impl Drop for Leadership<'_> {
-    fn drop(&mut self) {
-        let Self { locks, path, function } = *self;
-        locks.notify(&Event::LeadershipChanged { function, path, is_leader: false });
     }
 }
 

@@ -7,7 +7,11 @@
 //! The lists of one `Locks` also share a limit, because the requests of other calls wait behind their groups. At that
 //! limit, a list requests its next path alone. Waiting instead would let a list that is not polled stop the others.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::{
+    mem::DropGuard,
+    ops::Deref,
+    sync::atomic::{AtomicUsize, Ordering},
+};
 
 use crate::error::Error;
 
@@ -32,14 +36,15 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    /// Returns the group that starts at the index `next` of `total` paths, or `None` if the call has to request that
-    /// path alone. `in_flight` counts the paths in the groups of all lists.
+    /// Returns the size of the group that starts at the index `next` of `total` paths, or `None` if the call has to
+    /// request that path alone. `in_flight` counts the paths in the groups of all lists, and includes this group until
+    /// the result is dropped.
     pub(super) fn start<'a>(
         &self,
         next: usize,
         total: usize,
         in_flight: &'a AtomicUsize,
-    ) -> Option<Group<'a>> {
+    ) -> Option<impl Deref<Target = usize> + use<'a>> {
         let largest = self.last_failure.map_or(MAX_TRIES, |failure| next - failure);
         if total < SHORTEST_LIST || largest < SMALLEST_GROUP || self.fault.is_some() {
             return None;
@@ -49,7 +54,7 @@ impl Groups {
         let size_beside = |others: usize| wanted.min(MAX_TRIES - others);
         let add = |others| (size_beside(others) > 1).then(|| others + size_beside(others));
         let others = in_flight.try_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
-        Some(Group { size: size_beside(others), in_flight })
+        Some(DropGuard::new(size_beside(others), |size| _ = in_flight.fetch_sub(size, Ordering::Relaxed)))
     }
 
     /// Records that a group has failed at the path with this `index`.
@@ -65,25 +70,13 @@ impl Groups {
     }
 }
 
-/// A group of `size` paths, which count towards [`MAX_TRIES`] until this value is dropped.
-pub(super) struct Group<'a> {
-    pub(super) size: usize,
-    in_flight: &'a AtomicUsize,
-}
-
-impl Drop for Group<'_> {
-    fn drop(&mut self) {
-        self.in_flight.fetch_sub(self.size, Ordering::Relaxed);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     /// Returns the size of the group at the index `next` of 200 paths, if no other list is running.
     fn size(groups: &Groups, next: usize) -> Option<usize> {
-        groups.start(next, 200, &AtomicUsize::new(0)).map(|group| group.size)
+        groups.start(next, 200, &AtomicUsize::new(0)).map(|size| *size)
     }
 
     #[test]

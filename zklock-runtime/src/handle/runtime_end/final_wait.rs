@@ -6,6 +6,7 @@
 
 use std::{
     cell::RefCell,
+    mem::DropGuard,
     sync::{Arc, Weak},
 };
 
@@ -33,7 +34,9 @@ pub(super) fn schedule(releases: &Arc<PendingReleases>, runtime: &Arc<Runtime>) 
     // blocking pool down afterwards.
     match Handle::try_current() {
         Ok(handle) if handle.runtime_flavor() == RuntimeFlavor::CurrentThread => {
-            let wait = MoveToThread(wait);
+            // A pool that is shutting down drops its queued tasks without running them, so the thread that drops the
+            // guard gets the wait.
+            let wait = DropGuard::new(wait, |wait| _ = wait.run_at_exit());
             handle.spawn_blocking(move || drop(wait));
         }
         Ok(_) => {}
@@ -83,15 +86,5 @@ impl Waits {
 impl Drop for Waits {
     fn drop(&mut self) {
         self.0.iter().for_each(Wait::run);
-    }
-}
-
-/// Gives a wait to the thread that drops this value. A pool that is shutting down drops its queued tasks without
-/// running them.
-struct MoveToThread(Wait);
-
-impl Drop for MoveToThread {
-    fn drop(&mut self) {
-        self.0.run_at_exit();
     }
 }

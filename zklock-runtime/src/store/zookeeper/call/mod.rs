@@ -13,7 +13,7 @@ pub(super) mod common;
 pub(super) mod reply;
 pub(super) mod task;
 
-use std::{sync::Arc, time::Duration};
+use std::{mem::DropGuard, sync::Arc, time::Duration};
 
 use tokio::sync::oneshot;
 use uuid::Uuid;
@@ -53,7 +53,8 @@ impl Call {
     pub(crate) async fn acquire(common: Arc<Common>, request: Request, approach: Option<Approach>) -> Reply {
         let (call, answer) = Self::new(common, request, approach);
         call.spawn_task();
-        let _caller = CancelOnDrop(call);
+        // The guard marks the call as cancelled, so that the batcher skips its create request if that is unsent.
+        let _caller = DropGuard::new(call, |call| call.reply.close());
         // The sender is dropped without a reply only if the background threads have stopped.
         answer.await.unwrap_or(Err(Error::closed()))
     }
@@ -93,15 +94,5 @@ impl Call {
     /// the unique id of the grant.
     pub(crate) fn claim(self: &Arc<Self>, uuid: Uuid) -> PendingGrant {
         PendingGrant { call: self.clone(), attempt: uuid }
-    }
-}
-
-/// The caller's side of a call. Dropping it marks the call as cancelled, so that the batcher skips
-/// the call's create request if that has not been sent yet.
-struct CancelOnDrop(Arc<Call>);
-
-impl Drop for CancelOnDrop {
-    fn drop(&mut self) {
-        self.0.reply.close();
     }
 }

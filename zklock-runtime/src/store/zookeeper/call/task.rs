@@ -1,7 +1,7 @@
 //! The task that runs a call. It retries on each new session, and chooses the error if the call
 //! fails.
 
-use std::{sync::Arc, time::Duration};
+use std::{mem::DropGuard, sync::Arc, time::Duration};
 
 use super::{
     Call, ONE_TRY,
@@ -27,8 +27,9 @@ const LOOK_UP: Duration = Duration::from_millis(250);
 impl Call {
     /// Starts the call's task on the I/O thread.
     pub(crate) fn spawn_task(self: &Arc<Self>) {
-        let task_guard = TaskGuard(self.clone());
-        self.common.tasks.spawn(async move { task_guard.0.run().await });
+        // Dropping the task closes the reply slot, so that the caller does not wait forever.
+        let call = DropGuard::new(self.clone(), |call| drop(call.reply.take()));
+        self.common.tasks.spawn(async move { call.run().await });
     }
 
     /// Runs the call until it gets the lock, fails, times out or is cancelled. No explicit cleanup
@@ -154,14 +155,5 @@ impl Call {
     async fn holder(&self) -> Option<String> {
         let session = self.common.current.borrow().session()?.clone();
         tokio::time::timeout(LOOK_UP, inspect::holder_of(&session, &self.request.path)).await.ok()?
-    }
-}
-
-/// Closes the reply slot when a call's task is dropped, so that the caller does not wait forever.
-struct TaskGuard(Arc<Call>);
-
-impl Drop for TaskGuard {
-    fn drop(&mut self) {
-        drop(self.0.reply.take());
     }
 }

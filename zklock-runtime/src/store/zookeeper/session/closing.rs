@@ -3,7 +3,7 @@
 //! Both end every delete request at once, because the server removes the nodes together with the session. If the
 //! server does not confirm that, the nodes can remain until the session times out, so their releases must fail.
 
-use std::mem;
+use std::{mem, mem::DropGuard};
 
 use super::Session;
 use crate::{hold::Done, sync::Mutex};
@@ -33,6 +33,21 @@ impl Closing {
 }
 
 impl Session {
+    /// Keeps releases waiting while the session closes. They fail if the result is dropped while it is still `false`.
+    pub(super) fn delay_releases(&self) -> DropGuard<bool, impl FnOnce(bool)> {
+        *self.closing.0.lock() = State::Waiting(Vec::new());
+        DropGuard::new(false, |is_confirmed| {
+            let outcome = if is_confirmed { State::Settled } else { State::Unconfirmed };
+            let previous = mem::replace(&mut *self.closing.0.lock(), outcome);
+
+            if let State::Waiting(releases) = previous {
+                for done in releases {
+                    self.complete_release(done);
+                }
+            }
+        })
+    }
+
     /// Completes a release whose delete request has succeeded, or has ended with the session.
     pub(crate) fn complete_release(&self, done: Done) {
         // Completing a release wakes its caller, so the mutex is unlocked first.
@@ -46,36 +61,6 @@ impl Session {
             State::Unconfirmed => {
                 drop(state);
                 done.failed(self.config.unavailable(None));
-            }
-        }
-    }
-}
-
-/// Keeps releases waiting while the session closes. They fail if this value is dropped without a confirmation.
-pub(super) struct PendingClose<'a> {
-    session: &'a Session,
-    is_confirmed: bool,
-}
-
-impl<'a> PendingClose<'a> {
-    pub(super) fn start(session: &'a Session) -> Self {
-        *session.closing.0.lock() = State::Waiting(Vec::new());
-        Self { session, is_confirmed: false }
-    }
-
-    pub(super) fn confirm(mut self) {
-        self.is_confirmed = true;
-    }
-}
-
-impl Drop for PendingClose<'_> {
-    fn drop(&mut self) {
-        let outcome = if self.is_confirmed { State::Settled } else { State::Unconfirmed };
-        let previous = mem::replace(&mut *self.session.closing.0.lock(), outcome);
-
-        if let State::Waiting(releases) = previous {
-            for done in releases {
-                self.session.complete_release(done);
             }
         }
     }

@@ -13,7 +13,6 @@ use tokio::{
 
 use super::{
     Session,
-    closing::PendingClose,
     connection::Connection,
     ensemble_check,
     heartbeats::{Heartbeat, Heartbeats},
@@ -68,10 +67,10 @@ pub(crate) async fn supervise(
             // Publish `Closed` before ending the session. Otherwise its waiting calls would try to
             // start again on a new session.
             current.send_replace(Current::Closed);
-            let close = PendingClose::start(&session);
+            let mut is_confirmed = session.delay_releases();
             session.end(reason);
             if timeout(CLOSING, reconnect::close(&session)).await.is_ok() {
-                close.confirm();
+                *is_confirmed = true;
             } else {
                 log!(debug: "the session was not closed in time; the server ends it when it times out, so no \
                     action is needed");

@@ -7,6 +7,7 @@ mod by_path;
 
 use std::{
     collections::BTreeMap,
+    mem::DropGuard,
     sync::{Arc, MutexGuard, atomic::Ordering},
 };
 
@@ -225,9 +226,13 @@ impl LocalQueue {
 
     /// Marks a create request for the first waiter as in flight, until the returned guard is
     /// dropped.
-    pub(crate) fn ask(self: &Arc<Self>) -> Asking {
+    pub(crate) fn ask(self: &Arc<Self>) -> impl Drop + use<> {
         self.state.lock().is_asking = true;
-        Asking(self.clone())
+        DropGuard::new(self.clone(), |queue| {
+            let mut state = queue.state.lock();
+            state.is_asking = false;
+            state.wake_first();
+        })
     }
 }
 
@@ -275,17 +280,6 @@ impl State {
         {
             waiter.signal.changed.notify_one();
         }
-    }
-}
-
-/// A guard for a create request that is in flight.
-pub(crate) struct Asking(Arc<LocalQueue>);
-
-impl Drop for Asking {
-    fn drop(&mut self) {
-        let mut state = self.0.state.lock();
-        state.is_asking = false;
-        state.wake_first();
     }
 }
 
