@@ -390,10 +390,7 @@ impl State {
     /// Returns the locks that calls of this process have taken inside their transactions. These
     /// locks have no queue entry.
     fn holds_of_transactions(&self) -> Vec<Holder> {
-        #[cfg(any(feature = "postgres", feature = "mysql"))]
-        return self.reservations.holders().cloned().collect();
-        #[cfg(not(any(feature = "postgres", feature = "mysql")))]
-        Vec::new()
+        self.reservations.holders().cloned().collect()
     }
 
     pub(super) fn unavailable(&self, server: &str, waited: Duration) -> Error {

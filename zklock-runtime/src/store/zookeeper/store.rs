@@ -69,22 +69,13 @@ impl ZooKeeper {
         })
     }
 
-    /// Runs `task` on the background thread, and retries it on each new session, for at most one
-    /// session timeout.
-    pub(super) fn briefly<T, F>(
-        &self,
-        path: &LockPath,
-        task: impl Fn(Arc<Session>, LockPath) -> F + Send + Sync + 'static,
-    ) -> BoxFuture<'static, Result<T, Error>>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, AttemptError>> + Send,
-    {
+    /// Returns an `expiry` for [`until`](Self::until) that allows one session timeout.
+    pub(super) fn session_timeout(&self) -> impl Future<Output = ()> + use<> {
         let limit = self.common.config.session_timeout;
-        self.until(async move { tokio::time::sleep(limit).await }, path, task)
+        async move { tokio::time::sleep(limit).await }
     }
 
-    /// Does the same as [`briefly`](Self::briefly) until `expiry` returns on the background thread.
+    /// Runs `task` on the background thread, and retries it on each new session, until `expiry` returns there.
     pub(super) fn until<T, F>(
         &self,
         expiry: impl Future<Output = ()> + Send + 'static,
@@ -117,7 +108,7 @@ impl ZooKeeper {
     }
 
     pub(super) fn inspect(&self, path: &LockPath) -> BoxFuture<'static, Result<Vec<QueueEntry>, Error>> {
-        self.briefly(path, |session, path| async move {
+        self.until(self.session_timeout(), path, |session, path| async move {
             outlined(inspect::read(&session, &path, inspect::MOST)).await
         })
     }
