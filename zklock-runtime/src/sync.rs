@@ -39,3 +39,12 @@ pub(crate) async fn wait_until(changed: &Notify, is_done: impl Fn() -> bool) {
         notified.await;
     }
 }
+
+/// Returns the output of `work`, or `None` if `stop` completes first. If both are ready, `work` wins.
+pub(crate) async fn race<T>(work: impl Future<Output = T>, stop: impl Future) -> Option<T> {
+    tokio::select! {
+        biased;
+        output = work => Some(output),
+        _ = stop => None,
+    }
+}

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use crate::{
     background::clock::{Clock, Tick},
     observe::log,
-    sync::Mutex,
+    sync::{Mutex, race},
 };
 
 /// Timers that the background thread drives and that any runtime can await.
@@ -49,10 +49,7 @@ impl Timers {
     async fn run(&self) {
         loop {
             let next = self.wake_due();
-            tokio::select! {
-                () = self.clock.nap(next) => {}
-                () = self.earlier.notified() => {}
-            }
+            race(self.clock.nap(next), self.earlier.notified()).await;
         }
     }
 

@@ -26,6 +26,7 @@ use crate::{
     kind::Kind,
     observe::{Health, log},
     path::LockPath,
+    sync::race,
 };
 
 /// How long a call with a `wait` of zero waits for the connection.
@@ -181,10 +182,8 @@ impl Shared {
         let started = Tick::now();
         let mut changes = self.progress.subscribe();
         self.called.notify_one();
-        tokio::select! {
-            _ = changes.wait_for(|progress| progress.is_closed || self.store.get().is_some()) => {}
-            () = self.timers.sleep_until(deadline) => {}
-        }
+        let is_settled = |progress: &Progress| progress.is_closed || self.store.get().is_some();
+        drop(race(changes.wait_for(is_settled), self.timers.sleep_until(deadline)).await);
 
         let progress = changes.borrow();
         let waited = started.elapsed();

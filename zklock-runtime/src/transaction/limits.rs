@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use crate::{
     error::{Error, LostReason},
     hold::Hold,
+    sync::race,
 };
 
 /// The time limit for restoring a connection's settings before it returns to the pool.
@@ -46,11 +47,7 @@ pub(crate) async fn until_after<T>(
         over(hold).await;
         tokio::time::sleep(allowance).await;
     };
-    tokio::select! {
-        biased;
-        value = step => Some(value),
-        () = expiry => None,
-    }
+    race(step, expiry).await
 }
 
 /// Returns whether `step` ends within `limit`. A stall of this process uses up only a quarter of that limit.

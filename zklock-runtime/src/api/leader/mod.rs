@@ -16,6 +16,7 @@ use crate::{
     observe::{Event, log},
     options::LockOptions,
     path::LockPath,
+    sync::race,
     token::FencingToken,
     unwind::catch_panic,
 };
@@ -198,10 +199,7 @@ impl Term {
 
     /// Waits until [`is_stopping`](Self::is_stopping) is `true`. This method is cancel safe.
     pub async fn stopping(&self) {
-        tokio::select! {
-            () = self.locks.draining() => {}
-            _ = self.hold.ended() => {}
-        }
+        race(self.locks.draining(), self.hold.ended()).await;
     }
 
     /// Ends the term. The work is stopped, the next process in the queue becomes the leader, and
@@ -382,10 +380,7 @@ fn is_mistake_in_program(error: &Error) -> bool {
 
 /// Sleeps for `time`, or until the `Locks` drains or closes.
 async fn pause(locks: &Locks, time: Duration) {
-    tokio::select! {
-        () = locks.draining() => {}
-        () = locks.background().sleep_until(locks.clock().now() + time) => {}
-    }
+    race(locks.draining(), locks.background().sleep_until(locks.clock().now() + time)).await;
 }
 
 /// Returns the messages of `error` and of its sources. A source is skipped if an earlier message

@@ -20,7 +20,7 @@ use crate::{
     error::Error,
     handle::guard::Guard,
     observe::{SharedSpan, log},
-    sync::Mutex,
+    sync::{Mutex, race},
     transaction::{BoxFuture, Database, Tx, connection_id, own::commit_work::TrackedWork, settle},
     unwind::catch_panic_with,
 };
@@ -134,10 +134,7 @@ pub(super) fn prepare_task(
             }
         };
         // The limit keeps an unreachable store from delaying the work.
-        tokio::select! {
-            () = released => {}
-            () = background.sleep_until(background.clock().now() + limit) => {}
-        }
+        race(released, background.sleep_until(background.clock().now() + limit)).await;
 
         for Work { future, span, is_chained } in work {
             let child = span.start_after_commit(is_chained);

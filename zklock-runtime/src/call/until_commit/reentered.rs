@@ -22,7 +22,7 @@ use crate::{
     error::Error,
     hold::Hold,
     path::LockPath,
-    sync::Mutex,
+    sync::{Mutex, race},
 };
 
 /// The re-entered grants that transactions have taken over. The map is process-wide, because the application's
@@ -62,12 +62,7 @@ pub(super) async fn wait_for_holder(
     let locks = &request.locks;
     if request.options.wait != Some(Duration::ZERO) {
         let request = LockRequest { paths: path.clone().into(), ..request.clone() };
-        let unused_in_time = async {
-            tokio::select! {
-                () = grant.unused() => {}
-                () = locks.background().sleep_until(until) => {}
-            }
-        };
+        let unused_in_time = race(grant.unused(), locks.background().sleep_until(until));
         wait_elsewhere(&request, asked, unused_in_time).await?;
     }
 

@@ -6,7 +6,7 @@ mod signals;
 
 use std::{future::pending, sync::Arc, time::Duration};
 
-use crate::{background::clock::Tick, handle::locks::Locks, observe::log};
+use crate::{background::clock::Tick, handle::locks::Locks, observe::log, sync::race};
 
 /// How often `shutdown` checks whether calls are still running. Polling spares every call the cost
 /// of a notification that is needed only once in the life of a process.
@@ -146,11 +146,8 @@ impl Locks {
         }
 
         // After a concurrent `close`, a timer is always ready, and the caller's loop would never yield.
-        tokio::select! {
-            biased;
-            () = self.background().ended() => false,
-            () = self.background().sleep_until(deadline.min(now + POLL_INTERVAL)) => true,
-        }
+        let pause = self.background().sleep_until(deadline.min(now + POLL_INTERVAL));
+        race(self.background().ended(), pause).await.is_none()
     }
 
     /// Returns the number of calls that wait for a lock or hold one. The waiting calls must be

@@ -29,7 +29,7 @@ use crate::{
     error::LostReason,
     hold::{Hold, Overseer, State, Warning},
     observe::log,
-    sync::{Mutex, wait_until},
+    sync::{Mutex, race, wait_until},
 };
 
 /// Enforces the timeouts of all locks that one `Locks` has granted.
@@ -350,10 +350,7 @@ async fn run(reaper: Arc<Reaper>) {
             }
         }
         if due.is_empty() {
-            tokio::select! {
-                () = reaper.clock.nap(next) => {}
-                () = reaper.earlier.notified() => {}
-            }
+            race(reaper.clock.nap(next), reaper.earlier.notified()).await;
         }
     }
 }

@@ -69,6 +69,7 @@ use crate::{
     hold::{Hold, reaper::Reaper},
     observe::Health,
     path::LockPath,
+    sync::race,
 };
 
 use self::reservation::Reservation;
@@ -192,10 +193,8 @@ impl QueueStore {
         let timers = self.timers.clone();
         let shared = self.shared.clone();
         Box::pin(async move {
-            tokio::select! {
-                queue = reply => queue.unwrap_or(Err(Error::closed())),
-                () = timers.sleep_until(Tick::now() + ADMIN_TIMEOUT) => Err(shared.unavailable(ADMIN_TIMEOUT)),
-            }
+            let queue = race(reply, timers.sleep_until(Tick::now() + ADMIN_TIMEOUT)).await;
+            queue.ok_or_else(|| shared.unavailable(ADMIN_TIMEOUT))?.unwrap_or(Err(Error::closed()))
         })
     }
 }

@@ -34,7 +34,7 @@ use super::{
 use crate::{
     boxed::{BoxFuture, boxed},
     store::Approach,
-    sync::Mutex,
+    sync::{Mutex, race},
     transaction::driver::Database,
 };
 
@@ -107,11 +107,7 @@ impl<DB: Database> EarlyConnection<DB> {
             // task-local values. The loan therefore starts only when the connection has arrived.
             if self.request_if_spare() && self.receive().await {
                 let loan = (ROUND_TRIPS * *self.state.round_trip.lock()).clamp(MIN_LOAN, MAX_LOAN);
-                tokio::select! {
-                    biased;
-                    _ = is_near.wait_for(|is_near| !is_near) => {}
-                    () = sleep(loan) => {}
-                }
+                drop(race(is_near.wait_for(|is_near| !is_near), sleep(loan)).await);
                 self.give_back();
             }
 

@@ -13,6 +13,7 @@ use crate::{
         job::{JobReply, JobRequest},
         queue::{QueueStore, shared::JobAttempt},
     },
+    sync::race,
 };
 
 /// The pauses between the attempts of one request.
@@ -62,11 +63,7 @@ impl QueueStore {
                 }
             };
 
-            let result = tokio::select! {
-                biased;
-                result = attempts => result,
-                () = expiry => None,
-            };
+            let result = race(attempts, expiry).await.flatten();
             result.unwrap_or_else(|| {
                 Err(Error::unavailable(shared.server.clone(), asked.elapsed(), last_cause))
             })

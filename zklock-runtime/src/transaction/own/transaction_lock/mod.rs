@@ -32,6 +32,7 @@ use crate::{
     options::LockOptions,
     path::list::Paths,
     store::{Granting, Request, Reservation, ReservationStep, Store},
+    sync::race,
     transaction::{
         once_key::Once,
         pool::{
@@ -283,10 +284,7 @@ impl<DB: TransactionLock> Contest<DB> {
     /// Waits until the reservation changes or the next pause has passed. The pause is needed because
     /// nothing notifies the call when the queue drains, or when another process releases the path.
     async fn pause(&self, backoff: &mut Backoff, until: Tick) {
-        tokio::select! {
-            () = self.reservation.changed() => {}
-            () = sleep(backoff.next_pause().min(until.remaining())) => {}
-        }
+        race(self.reservation.changed(), sleep(backoff.next_pause().min(until.remaining()))).await;
     }
 }
 
