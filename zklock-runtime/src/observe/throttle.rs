@@ -1,4 +1,4 @@
-//! Keeps a warning that every call could cause from flooding the log.
+//! Limits something that every call could cause, such as a warning or a sweep, to once a minute.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use crate::{background::clock::Tick, sync::Mutex};
 
 const INTERVAL: Duration = Duration::from_mins(1);
 
-/// The time at which one warning was last logged.
+/// The time at which the throttle has last let a caller pass.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle(Mutex<Option<Tick>>);
 

@@ -20,9 +20,6 @@ use crate::{
     },
 };
 
-/// How often a `Locks` deletes expired `once` records, per pool.
-const EVERY: Duration = Duration::from_mins(1);
-
 /// The pause between two batches, which leaves the database free for the service's own queries.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -31,7 +28,7 @@ impl PoolState {
     /// `pool` in the last minute.
     pub(crate) fn sweep_once_records<DB: Database>(self: &Arc<Self>, pool: &Pool<DB>, table: &Arc<str>) {
         if let Ok(runtime) = tokio::runtime::Handle::try_current()
-            && self.claim_once_sweep(Tick::now())
+            && self.once_sweeps.try_pass(Tick::now())
         {
             let pool = pool.clone();
             let table = table.clone();
@@ -43,15 +40,6 @@ impl PoolState {
                 }
             })));
         }
-    }
-
-    fn claim_once_sweep(&self, now: Tick) -> bool {
-        let mut last = self.last_once_sweep.lock();
-        let is_due = last.is_none_or(|last| now.since(last) >= EVERY);
-        if is_due {
-            *last = Some(now);
-        }
-        is_due
     }
 }
 
@@ -75,8 +63,8 @@ mod tests {
     #[test]
     fn a_pool_is_swept_at_its_first_use_and_then_at_most_once_a_minute() {
         let (state, start) = (PoolState::default(), Tick::now());
-        let due =
-            [0, 0, 59, 60, 61, 120].map(|second| state.claim_once_sweep(start + Duration::from_secs(second)));
+        let due = [0, 0, 59, 60, 61, 120]
+            .map(|second| state.once_sweeps.try_pass(start + Duration::from_secs(second)));
         assert_eq!(due, [true, false, false, true, false, true]);
     }
 }
