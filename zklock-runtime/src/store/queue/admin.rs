@@ -1,5 +1,6 @@
 //! Lists and breaks locks on the servers of the queue engine. Each server only reads and deletes
-//! rows, and this module turns the rows into pages.
+//! rows, and this module turns the rows into pages. Each request opens its own connection and registers no
+//! session, so it cannot delay a heartbeat.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,4 +1,7 @@
 //! The round trip in which a server reads or writes the record of a job.
+//!
+//! The records share `zklock_permits` with the numbers of permits and the break notes, because a new table would need
+//! a migration and new privileges in every database.
 
 use std::time::Duration;
 

@@ -4,6 +4,9 @@
 //! fails, so the transaction can commit only after zklock has closed that cursor. The cursor precedes the guard
 //! savepoint, because a rollback to a savepoint closes all later cursors.
 //!
+//! The body runs inside that savepoint. Otherwise a failed statement would release the advisory locks and undo the
+//! time limits.
+//!
 //! The query first turns `exit_on_error` on, so its failure also ends the connection. A body that ignored the
 //! refusal would otherwise commit its later statements one by one. Unlike `pg_terminate_backend`, that setting
 //! needs no privilege, keeps the message, and does not look like a shutdown to Pgpool-II.
