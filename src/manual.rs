@@ -103,8 +103,8 @@ pub mod operating {
     ///
     /// These steps concern the stored data:
     ///
-    /// - **Follow the compiler's error for each `once = ".."`, or stored keys run again.** The `scope` and the `name` of the
-    ///   replacement select the old records, so keep both while a client may repeat a stored key. With `scope = path`, the
+    /// - **Follow the compiler's error for each `once = ".."`, or stored keys run again.** The `scope` and the `name` that it
+    ///   describes select the old records, so keep both while a client may repeat a stored key. With `scope = path`, the
     ///   keys belong to the locked path, so changing that path forgets them.
     /// - If one function has several stored names, update `function_name` in `zklock_once` to one of them. A repeat must
     ///   lock one of its first call's paths.

@@ -288,9 +288,11 @@ impl Parser<'_> {
         // field name is misspelled.
         let here = LitStr::new(name, Span::call_site().located_at(self.span));
         let Ok(mut value) = here.parse_with(Expr::parse) else {
+            let advice =
+                if self.what == "key" { "; `same` compares a list or a struct by its JSON" } else { "" };
             self.report(&format!(
                 "`{{{name}}}` is not a valid placeholder; put the name of an argument in the \
-                 braces, without a format specifier"
+                 braces, without a format specifier{advice}"
             ));
             return None;
         };
