@@ -142,6 +142,31 @@ async fn g14_the_settings_of_a_connection_do_not_change_a_record() -> Outcome {
     Ok(())
 }
 
+/// The server runs a prepared statement in the database in which it was prepared. Both the claim of a later call and the
+/// write of a large result are such statements.
+#[tokio::test]
+async fn g14_a_record_follows_its_connection_to_another_database() -> Outcome {
+    let shops = [open().await?, open().await?];
+    let shared = pool(&shops[0].url, 1).await?;
+
+    for (shop, letter) in shops.iter().zip(["a", "b"]) {
+        let database: String = sqlx::query_scalar("SELECT DATABASE()").fetch_one(&shop.pool).await?;
+        sqlx::raw_sql(sqlx::AssertSqlSafe(format!("USE `{database}`"))).execute(&shared).await?;
+        let locks = with_long_limits("memory:").await?;
+
+        let result = letter.repeat(300_000);
+        for key in ["shared".to_owned(), letter.to_owned(), letter.repeat(2), letter.repeat(3)] {
+            let body = async |_: &mut Connection| Ok::<_, Problem>(result.clone());
+            assert!(locks.mutex("/exports").once("export", key).run(&shared, body).await? == result);
+        }
+    }
+
+    for (shop, letter) in shops.iter().zip(["a", "b"]) {
+        assert_eq!(shop.count(&format!("zklock_once WHERE answer LIKE '_{letter}%'")).await?, 4);
+    }
+    Ok(())
+}
+
 /// Sends COMMIT from its body, as DDL does, but only if the call has got a transaction lock.
 #[zk_lock(
     path = ["/accounts/{account}" for account in accounts],
