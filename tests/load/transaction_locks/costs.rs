@@ -8,9 +8,9 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 use zklock::{Locks, zk_lock};
-use zklock_fixtures::{Outcome, Problem, patient, until};
+use zklock_fixtures::{Outcome, Problem, chroot, patient, until};
 
-use super::{COSTS, Database, create, payer::Connection};
+use super::{COSTS, Database, ROUND_TRIPS_BESIDE_ZOOKEEPER, create, payer::Connection};
 
 #[zk_lock(path = "/accounts/1", locks = locks, transactional)]
 async fn pay(locks: &Locks, #[tx] _tx: &mut Connection) -> Result<(), Problem> {
@@ -27,15 +27,32 @@ async fn pay_once(locks: &Locks, key: u32, #[tx] _tx: &mut Connection) -> Result
     Ok(key)
 }
 
-/// The counts include the two pings with which sqlx's pool tests a connection.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_uncontended_call_has_a_fixed_number_of_round_trips_and_statements() -> Outcome {
+    assert_eq!(measure(None).await?, COSTS);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_with_its_lock_on_zookeeper_has_a_fixed_number_of_round_trips() -> Outcome {
+    let zookeeper = chroot().await?;
+    let [payment, _, with_key] = measure(Some(&zookeeper.url())).await?;
+    assert_eq!([payment.0, with_key.0], ROUND_TRIPS_BESIDE_ZOOKEEPER);
+    Ok(())
+}
+
+/// Returns the round trips and statements of the three functions, with their locks in `store` or else in their database.
+/// The counts include the two pings with which sqlx's pool tests a connection.
+async fn measure(store: Option<&str>) -> Outcome<[(usize, usize); 3]> {
     let (url, _server) = create().await?;
     let (tapped, sent) = tap(&url).await?;
     // MySQL offers TLS by default, which would hide the statements.
     let tapped = tapped + if url.starts_with("mysql") { "?ssl-mode=disabled" } else { "" };
     let pool = PoolOptions::<Database>::new().max_connections(1).connect(&tapped).await?;
-    let locks = patient(&url).default_timeout(std::time::Duration::from_mins(1)).pool(pool.clone()).await?;
+    let locks = patient(store.unwrap_or(&url))
+        .default_timeout(std::time::Duration::from_mins(1))
+        .pool(pool.clone())
+        .await?;
     let mut costs = [(usize::MAX, usize::MAX); 3];
     // The first calls also create tables and rows, so the cheapest call of each kind counts.
     for key in 0..30 {
@@ -50,8 +67,7 @@ async fn an_uncontended_call_has_a_fixed_number_of_round_trips_and_statements() 
         let cheapest = &mut costs[key as usize % 3];
         *cheapest = (*cheapest).min(*sent.lock().unwrap_or_else(PoisonError::into_inner));
     }
-    assert_eq!(costs, COSTS);
-    Ok(())
+    Ok(costs)
 }
 
 pub(super) type Sent = Arc<Mutex<(usize, usize)>>;

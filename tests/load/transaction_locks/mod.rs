@@ -43,7 +43,10 @@ mod postgres {
     type Database = sqlx::Postgres;
 
     /// The round trips and statements of a payment, a transfer and a call with `once`.
-    const COSTS: [(usize, usize); 3] = [(6, 11), (6, 11), (8, 13)];
+    const COSTS: [(usize, usize); 3] = [(6, 11), (6, 11), (7, 13)];
+
+    /// The round trips of a payment and a call with `once` with the locks on ZooKeeper.
+    const ROUND_TRIPS_BESIDE_ZOOKEEPER: [usize; 2] = [5, 7];
 
     /// The most round trips, statements and commits of a list with transaction locks, with the database's queue, and
     /// with another store. There, the savepoint in which the fence rows are written counts as a second commit.
@@ -86,6 +89,8 @@ mod mariadb {
     type Database = sqlx::MySql;
 
     const COSTS: [(usize, usize); 3] = [(7, 19), (7, 22), (9, 23)];
+
+    const ROUND_TRIPS_BESIDE_ZOOKEEPER: [usize; 2] = [6, 9];
 
     const LIST_COSTS: [[usize; 3]; 3] = [[9, 19, 1], [15, 80, 6], [10, 13, 1]];
 

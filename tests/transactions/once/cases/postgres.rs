@@ -21,6 +21,7 @@ mod records;
 mod repeats;
 mod replays;
 mod routes;
+mod transaction_locks;
 
 type Database = sqlx::Postgres;
 type Connection = sqlx::PgConnection;

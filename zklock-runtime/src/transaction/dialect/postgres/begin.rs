@@ -2,13 +2,13 @@
 
 use std::{fmt::Write, sync::atomic::Ordering};
 
-use sqlx::{AssertSqlSafe, PgConnection, SqlSafeStr as _, postgres::PgTransactionManager};
+use sqlx::{AssertSqlSafe, PgConnection, Postgres, SqlSafeStr as _, postgres::PgTransactionManager};
 use sqlx_core::transaction::TransactionManager as _;
 
 use super::{Identity, function, guard, limits::PendingLimits, schemas, shortcut};
 use crate::{
     error::code::{is_dead_connection, pg},
-    transaction::{driver::Limits, fence_row::Row, spec::Isolation},
+    transaction::{driver::Limits, fence_row::Row, own::transaction_lock::Attempt, spec::Isolation},
 };
 
 /// Makes the server end a running statement soon after its client has gone.
@@ -27,6 +27,8 @@ pub(super) enum FirstStep {
     Instructive,
     /// The call was sent with BEGIN, and had this outcome.
     Done(sqlx::Result<()>),
+    /// The call was sent with BEGIN, and has left its result for the claim of the `once` key to read.
+    Unread,
 }
 
 /// Implements `Driver::begin`.
@@ -36,16 +38,7 @@ pub(super) async fn run(
     limits: Limits,
     row: Option<&Row>,
 ) -> sqlx::Result<()> {
-    let hints = &identity.pool_state.postgres;
-    let is_serializable = limits.isolation.map_or_else(
-        || hints.default_may_be_serializable(),
-        |isolation| isolation == Isolation::Serializable,
-    );
-    identity.by_index.store(limits.fenced && is_serializable, Ordering::Relaxed);
-    identity.limits_row_wait.store(limits.row_wait.is_some(), Ordering::Relaxed);
-    *identity.origin.lock() = None;
-    *identity.limits.lock() = PendingLimits::new(limits, connection);
-    let guard = guard::prepare(identity, limits);
+    let guard = prepare(connection, identity, limits);
 
     // If the locks are in this database, most calls take them in the function, and must read their token.
     let row = row.filter(|row| {
@@ -60,11 +53,61 @@ pub(super) async fn run(
         return Ok(());
     }
 
+    send_with_fallback(connection, identity, limits, guard).await
+}
+
+/// Sends BEGIN and the call of zklock's function that takes the locks of `attempt` in one message.
+///
+/// sqlx discards the rows of that message, so this saves a round trip only if another statement follows anyway, and
+/// can return the function's result. The claim of a `once` key is such a statement.
+pub(super) async fn run_with_call(
+    connection: &mut PgConnection,
+    limits: Limits,
+    attempt: &Attempt<'_, Postgres>,
+) -> sqlx::Result<()> {
+    let Attempt { identity, targets, .. } = attempt;
+    prepare(connection, identity, limits);
+
+    let call =
+        function::message(identity, &identity.limits.lock(), &targets[0].row, Some(attempt), None, true);
+    let first_step = match send_with_fallback(connection, identity, limits, Some(&call)).await {
+        Ok(()) => FirstStep::Unread,
+        // sqlx has queued a ROLLBACK. The caller handles an error of the function, and expects an open transaction.
+        Err(error @ sqlx::Error::Database(_)) if !is_dead_connection(&error) => {
+            send(connection, identity, limits, false, None).await?;
+            FirstStep::Done(Err(error))
+        }
+        Err(error) => return Err(error),
+    };
+    *identity.first_step.lock() = first_step;
+    Ok(())
+}
+
+/// Resets `identity` for a new transaction, and returns the statements of [`guard::prepare`].
+fn prepare(connection: &PgConnection, identity: &Identity, limits: Limits) -> Option<&'static str> {
+    let is_serializable = limits.isolation.map_or_else(
+        || identity.pool_state.postgres.default_may_be_serializable(),
+        |isolation| isolation == Isolation::Serializable,
+    );
+    identity.by_index.store(limits.fenced && is_serializable, Ordering::Relaxed);
+    identity.limits_row_wait.store(limits.row_wait.is_some(), Ordering::Relaxed);
+    *identity.origin.lock() = None;
+    *identity.limits.lock() = PendingLimits::new(limits, connection);
+    guard::prepare(identity, limits)
+}
+
+/// Does the same as [`send`], and tries again without [`CHECK_CLIENT`] if the server refuses that setting.
+async fn send_with_fallback(
+    connection: &mut PgConnection,
+    identity: &Identity,
+    limits: Limits,
+    then: Option<&str>,
+) -> sqlx::Result<()> {
     let checked = can_check_client(identity);
-    match send(connection, identity, limits, checked, guard).await {
+    match send(connection, identity, limits, checked, then).await {
         Err(error) if checked && pg::is(&error, &[pg::INVALID_PARAMETER_VALUE]) => {
-            hints.refuses_client_check.store(true, Ordering::Relaxed);
-            send(connection, identity, limits, false, guard).await
+            identity.pool_state.postgres.refuses_client_check.store(true, Ordering::Relaxed);
+            send(connection, identity, limits, false, then).await
         }
         outcome => outcome,
     }

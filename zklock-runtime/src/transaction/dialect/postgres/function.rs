@@ -7,7 +7,7 @@
 //!
 //! The arguments of the call are literals, so they appear in logs and in `pg_stat_activity`. The key
 //! and the parameters of `once` may be confidential, so a statement with bound parameters claims the
-//! key afterwards.
+//! key afterwards. If the call shares its message with BEGIN, that statement also returns the call's result.
 
 use std::{
     fmt::{self, Write},
@@ -22,8 +22,8 @@ use sqlx::{
 };
 
 use super::{
-    Identity, ServerInfo, begin::FirstStep, budget, fence::Text, guard, limits::PendingLimits, row_wait,
-    start_time,
+    Identity, ServerInfo, begin::FirstStep, budget, fence::Text, guard, limits::PendingLimits, once,
+    row_wait, start_time,
 };
 use crate::{
     background::clock::Tick,
@@ -54,6 +54,9 @@ const NAME: &str = "zklock_begin_v3";
 
 /// How long an attempt to take transaction locks waits for a fence row that an earlier holder has locked.
 const ROW_WAIT_MILLIS: u32 = 50;
+
+/// The setting that keeps the function's result until the transaction ends, if sqlx discards the rows of the call.
+const KEPT_RESULT: &str = "zklock.begun";
 
 /// The start of the year 2000, from which the wire format of a timestamp counts, in microseconds of
 /// Unix time.
@@ -150,9 +153,12 @@ pub(super) async fn call(
             return Ok(reply(Entered::Ran(claim(connection, arguments).await?)));
         }
         FirstStep::Done(Err(error)) => Err(error),
-        FirstStep::Separate | FirstStep::Instructive => send(connection, identity, arguments.row, lock).await,
+        FirstStep::Unread => send(connection, identity, arguments.row, lock, arguments.once).await,
+        FirstStep::Separate | FirstStep::Instructive => {
+            send(connection, identity, arguments.row, lock, None).await
+        }
     };
-    let (values, token) = match sent {
+    let Called { values, token, claimed } = match sent {
         Err(error) if is_missing(&error) => return Ok(reply(Entered::Missing)),
         sent => sent?,
     };
@@ -183,7 +189,10 @@ pub(super) async fn call(
     }
     *identity.origin.lock() = Some(origin);
 
-    let claimed = claim(connection, arguments).await?;
+    let claimed = match claimed {
+        Some(claimed) => claimed,
+        None => claim(connection, arguments).await?,
+    };
     if claimed == Claimed::Repeat && isolation == "serializable" {
         // The call reads its record next, and a sequential scan would conflict with every other
         // write to the table.
@@ -203,32 +212,66 @@ async fn claim(connection: &mut PgConnection, arguments: Arguments<'_>) -> sqlx:
     Postgres::insert_record(connection, Scope::Own, table, once).await
 }
 
-/// Returns the function's result, and the token of the locks if the function has taken any and the call keeps them.
+/// The outcome of [`send`].
+struct Called {
+    /// The function's result.
+    values: Vec<String>,
+    /// The token of the locks, if the function has taken any and the call keeps them.
+    token: Option<FencingToken>,
+    /// The outcome of the claim, if the statement that has read `values` has also made it.
+    claimed: Option<Claimed>,
+}
+
+/// Calls the function. If BEGIN has already done so, `unread` has the key whose claim reads the result.
 async fn send(
     connection: &mut PgConnection,
     identity: &Identity,
     row: &Row,
     lock: Option<&Attempt<'_, Postgres>>,
-) -> sqlx::Result<(Vec<String>, Option<FencingToken>)> {
+    unread: Option<(&str, &Once)>,
+) -> sqlx::Result<Called> {
     let limits = std::mem::take(&mut *identity.limits.lock());
-    let text = message(identity, &limits, row, lock, None);
-    let rows = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
-    let mut values = result(&rows)?;
+    let (mut values, claimed) = if let Some((table, once)) = unread {
+        read_and_claim(connection, table, once).await?
+    } else {
+        let text = message(identity, &limits, row, lock, None, false);
+        (result(&raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?)?, None)
+    };
 
-    let (Some(lock), [outcome, run, number, ..]) = (lock, &values[..]) else { return Ok((values, None)) };
+    let (Some(lock), [outcome, run, number, ..]) = (lock, &values[..]) else {
+        return Ok(Called { values, token: None, claimed });
+    };
     let token = token(parse(run)?, parse(number)?)?.fencing(lock.expected.ensemble, 0);
 
     let is_early = outcome == "early";
     if is_early && lock.gives_way_until.is_some_and(|until| Tick::now() < until) {
-        return Ok((values, None));
+        return Ok(Called { values, token: None, claimed });
     }
 
     // An early transaction began before that of the previous holder. `start_time` explains why it begins again.
     if is_early {
-        let text = message(identity, &limits, row, Some(lock), Some(token));
+        let text = message(identity, &limits, row, Some(lock), Some(token), false);
         values = result(&start_time::begin_again(connection, lock, &holder_label(lock), &text).await?)?;
     }
-    Ok((values, Some(token)))
+    Ok(Called { values, token: Some(token), claimed })
+}
+
+/// Reads the result that the function has left in [`KEPT_RESULT`], and claims the key only if that result is `ready`.
+/// A transaction that lacks its locks must not wait for the key, and an early one would roll its claim back.
+async fn read_and_claim(
+    connection: &mut PgConnection,
+    table: &str,
+    once: &Once,
+) -> sqlx::Result<(Vec<String>, Option<Claimed>)> {
+    let is_ready = format!("current_setting('{KEPT_RESULT}') LIKE '{{ready,%'");
+    let column = format!("current_setting('{KEPT_RESULT}')::text[] AS result");
+    let rows = once::claim_if(connection, &is_ready, &column, table, once).await?;
+
+    let outcome = rows.last().ok_or(sqlx::Error::RowNotFound)?.try_get("value")?;
+    let values = result(&rows)?;
+    let has_tried = values.first().is_some_and(|value| value == "ready");
+    let claimed = has_tried.then(|| once::record_outcome(once, outcome)).transpose()?;
+    Ok((values, claimed))
 }
 
 fn result(rows: &[PgRow]) -> sqlx::Result<Vec<String>> {
@@ -241,13 +284,14 @@ fn parse<T: FromStr<Err = ParseIntError>>(number: &str) -> sqlx::Result<T> {
 }
 
 /// Returns the statements that call the function. If the locks of `lock` have already been `granted`, the
-/// function only writes that token to their fence rows.
-fn message(
+/// function only writes that token to their fence rows. With `keeps_result`, the result goes to [`KEPT_RESULT`].
+pub(super) fn message(
     identity: &Identity,
     limits: &PendingLimits,
     row: &Row,
     lock: Option<&Attempt<'_, Postgres>>,
     granted: Option<FencingToken>,
+    keeps_result: bool,
 ) -> String {
     let mut call = call_text(identity, limits, row, lock, granted);
     // A list that gets no shares is refused, and so goes to the queue. A transaction that begins again has returned
@@ -255,6 +299,9 @@ fn message(
     if let Some(shares @ 1..) = lock.map(|lock| budget::shares_for(lock.targets.len())) {
         let has_shares = budget::try_shares(&shares.to_string());
         call = format!("CASE WHEN {has_shares} THEN {call} ELSE '{{refused}}' END");
+    }
+    if keeps_result {
+        call = format!("set_config('{KEPT_RESULT}', ({call})::text, true)");
     }
 
     let statement = or_null(&limits.values[0]);

@@ -5,7 +5,10 @@
 
 use std::{fmt::Write, sync::atomic::Ordering};
 
-use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _, raw_sql};
+use sqlx::{
+    AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _, postgres::PgRow, query, query::Query,
+    raw_sql,
+};
 
 use super::{fence::SWEEP_SETTINGS, function::Literal, plans::FRESH_PLAN, sync::out_of_sync};
 use crate::{
@@ -211,6 +214,19 @@ pub(super) fn claim_after(first: &str, parameters: usize, table: &str) -> String
     let insert = insert(table, parameters, " FROM told");
     let outcome = outcome(table, Scope::Own);
     format!("WITH told AS ({first}), claimed AS ({insert}) SELECT told.*, {outcome}, {PLANNER} FROM told")
+}
+
+/// Inserts the record if `condition` is true. The one row of the reply has the given `column`, and that of [`outcome`].
+pub(super) async fn claim_if(
+    connection: &mut PgConnection,
+    condition: &str,
+    column: &str,
+    table: &str,
+    once: &Once,
+) -> sqlx::Result<Vec<PgRow>> {
+    let insert = insert(table, 0, &format!(" WHERE {condition}"));
+    let text = format!("WITH claimed AS ({insert}) SELECT {column}, {}", outcome(table, Scope::Own));
+    values(once).into_iter().fold(query(AssertSqlSafe(text)), Query::bind).fetch_all(connection).await
 }
 
 /// Returns the parameters of [`insert`]. The values of `same` are sent as JSON, because they may be absent or empty.

@@ -3,7 +3,10 @@
 
 use sqlx::{PgConnection, Postgres};
 
-use super::function::{self, Arguments, Reply};
+use super::{
+    begin,
+    function::{self, Arguments, Reply},
+};
 use crate::{
     error::code::{code, pg},
     transaction::{
@@ -15,7 +18,13 @@ use crate::{
 impl TransactionLock for Postgres {
     async fn take(connection: &mut PgConnection, attempt: &Attempt<'_, Self>) -> sqlx::Result<TakeOutcome> {
         let &Attempt { targets, identity, limits, once, records, .. } = attempt;
-        Self::begin(connection, identity, Limits { calls_function: true, ..limits }, None).await?;
+        let limits = Limits { calls_function: true, ..limits };
+        if once.is_some() {
+            begin::run_with_call(connection, limits, attempt).await?;
+        } else {
+            Self::begin(connection, identity, limits, None).await?;
+        }
+
         let arguments = Arguments { row: &targets[0].row, once: once.map(|once| (records, once)) };
         let Reply { entered, lock } = function::call(connection, identity, arguments, Some(attempt)).await?;
         Ok(lock.unwrap_or(match entered {
