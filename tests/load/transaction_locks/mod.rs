@@ -90,7 +90,7 @@ mod mariadb {
 
     const COSTS: [(usize, usize); 3] = [(7, 19), (7, 22), (9, 23)];
 
-    const ROUND_TRIPS_BESIDE_ZOOKEEPER: [usize; 2] = [6, 9];
+    const ROUND_TRIPS_BESIDE_ZOOKEEPER: [usize; 2] = [6, 8];
 
     const LIST_COSTS: [[usize; 3]; 3] = [[9, 19, 1], [15, 80, 6], [10, 13, 1]];
 

@@ -2,7 +2,7 @@
 
 use zklock::{
     Locks,
-    sqlx::{MySqlConnection, MySqlPool},
+    sqlx::{MySql, MySqlConnection, MySqlPool, mysql::MySqlPoolOptions, raw_sql},
 };
 use zklock_fixtures::{Outcome, Problem, patient};
 use zklock_testkit::{MariaDb, Proxy};
@@ -12,7 +12,7 @@ async fn pay(locks: &Locks, pool: &MySqlPool, key: &str, result: u32) -> Result<
 }
 
 #[tokio::test]
-async fn binding_costs_a_call_two_round_trips_and_a_repeat_one() -> Outcome {
+async fn binding_costs_a_call_at_most_two_round_trips_and_a_repeat_one() -> Outcome {
     let url = MariaDb::shared().await?.create_database("binding").await?;
     let proxy = Proxy::start(&url).await?;
     let (locks, pool) = (patient("memory:").await?, MySqlPool::connect(&proxy.url(&url)).await?);
@@ -20,7 +20,8 @@ async fn binding_costs_a_call_two_round_trips_and_a_repeat_one() -> Outcome {
     for round_trips in [2, 1] {
         let bindings = proxy.count("SET @zklock_key");
         pay(&locks, &pool, "key", 0).await?;
-        assert_eq!(bindings.seen(), round_trips);
+        // A call whose BEGIN has advanced the fence row binds nothing before its body.
+        assert!((1..=round_trips).contains(&bindings.seen()), "{} round trips", bindings.seen());
     }
     Ok(())
 }
@@ -30,6 +31,30 @@ async fn g14_a_call_works_on_a_server_that_refuses_to_prepare_statements() -> Ou
     let server = MariaDb::builder().option("--max-prepared-stmt-count=0").start().await?;
     let pool = MySqlPool::connect(&server.create_database("unprepared").await?).await?;
     let locks = patient("memory:").await?;
+    for (key, result, expected) in [("a", 1, 1), ("b", 2, 2), ("a", 3, 1)] {
+        assert_eq!(pay(&locks, &pool, key, result).await?, expected);
+    }
+    Ok(())
+}
+
+#[zklock::zk_lock(path = "/orders", locks = locks, transactional)]
+async fn visit(locks: &Locks, #[tx] _tx: &mut MySqlConnection) -> Result<(), Problem> {
+    Ok(())
+}
+
+#[tokio::test]
+async fn g14_a_known_connection_claims_its_key_after_the_server_has_run_out_of_statements() -> Outcome {
+    let server = MariaDb::start().await?;
+    let pool =
+        MySqlPoolOptions::new().max_connections(1).connect(&server.create_database("full").await?).await?;
+    let locks = patient("memory:").pool(pool.clone()).await?;
+    raw_sql(zklock::once_table_sql::<MySql>()).execute(&pool).await?;
+    // Later calls on this connection advance the fence row with BEGIN, and so try to prepare their claim.
+    for _ in 0..3 {
+        visit(&locks).await?;
+    }
+
+    raw_sql("SET GLOBAL max_prepared_stmt_count = 0").execute(&pool).await?;
     for (key, result, expected) in [("a", 1, 1), ("b", 2, 2), ("a", 3, 1)] {
         assert_eq!(pay(&locks, &pool, key, result).await?, expected);
     }

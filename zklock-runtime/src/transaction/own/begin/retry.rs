@@ -68,8 +68,6 @@ impl<DB: Database> Begin<DB> {
             // A wait inside BEGIN must be short, because only closing the connection could end it. The row must also
             // show the outcome after a broken connection, which it cannot if an earlier transaction had the same token.
             let early_row = running.rows().next().filter(|_| row_wait.is_some() && !self.hold.is_nested());
-            // MySQL claims the `once` key in the same message as it advances the row, and that claim can wait for long.
-            let early_row = early_row.filter(|_| calls_function || self.once.is_none());
             let began = DB::begin(transaction.connection()?, &running.identity, limits, early_row).await;
             if DB::ONE_WRITER && row_wait.is_some() && began.as_ref().is_err_and(symptoms::is_wait_over) {
                 return Err(NotBegun::Blocked);
