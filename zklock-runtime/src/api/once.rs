@@ -53,7 +53,7 @@ impl Lock {
     ///
     /// `name` identifies the operation. Operations with different names can use the same key
     /// independently. A repeat must lock at least one path of the first call, or it fails with
-    /// [`Error::KeyReused`].
+    /// [`Error::KeyReused`]. If that call's paths exceed 512 bytes together, only those that sort first count.
     ///
     /// In one `Locks`, a name belongs to one place in the code. A second call of this method with that name gets
     /// [`Error::Config`] from [`run`](OnceCall::run), unless both locks have the same [`function`](Lock::function).
