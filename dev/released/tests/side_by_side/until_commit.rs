@@ -1,6 +1,5 @@
 //! `until_commit` on every supported library excludes the `transactional` calls of the previous release.
 
-
 use tokio::time::timeout;
 use zklock::Locks;
 use zklock_fixtures::libraries::Library;
