@@ -157,7 +157,8 @@ async fn g14_a_record_follows_its_connection_to_another_database() -> Outcome {
         let result = letter.repeat(300_000);
         for key in ["shared".to_owned(), letter.to_owned(), letter.repeat(2), letter.repeat(3)] {
             let body = async |_: &mut Connection| Ok::<_, Problem>(result.clone());
-            assert!(locks.mutex("/exports").once("export", key).run(&shared, body).await? == result);
+            let returned = locks.mutex("/exports").once("export", key).run(&shared, body).await?;
+            assert!(returned == result, "the result of {} bytes has changed", result.len());
         }
     }
 

@@ -47,9 +47,10 @@ async fn g14_a_transaction_lock_claims_its_key_once_even_if_it_begins_again() ->
     let pooler = PgBouncer::start(Postgres::shared().await?, 3).await?;
     let direct: PgConnectOptions = shop.url.parse()?;
     let (port, database) = (pooler.port(), direct.get_database().unwrap_or_default());
-    let pooled = format!("postgres://postgres@127.0.0.1:{port}/{database}?statement-cache-capacity=0");
+    let through_pooler =
+        format!("postgres://postgres@127.0.0.1:{port}/{database}?statement-cache-capacity=0");
 
-    for url in [&shop.url, &pooled] {
+    for url in [&shop.url, &through_pooler] {
         let locks = with_long_limits(&shop.url).pool(pool(url, 2).await?).await?;
         pay_with_transaction_lock(&shop, &locks, "SELECT 1").await?;
 
