@@ -2,6 +2,10 @@
 
 #![no_main]
 
+#[macro_use]
+#[path = "../../../zklock-runtime/src/debug.rs"]
+mod debug;
+
 #[path = "../../../zklock-runtime/src/api/builder/address/mod.rs"]
 mod address;
 #[path = "../../../zklock-runtime/src/store/redis/address/mod.rs"]
@@ -12,6 +16,17 @@ pub mod typed;
 mod zookeeper_address;
 
 use zookeeper_address::Address;
+
+/// Replaces the runtime's error, whose constructors are private.
+mod error {
+    pub(crate) struct Error(String);
+
+    impl Error {
+        pub(crate) fn config(reason: String) -> Self {
+            Self(reason)
+        }
+    }
+}
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
     if let Ok(address) = Address::parse(text) {
