@@ -12,16 +12,20 @@ async fn pay(locks: &Locks, pool: &MySqlPool, key: &str, result: u32) -> Result<
 }
 
 #[tokio::test]
-async fn binding_costs_a_call_at_most_two_round_trips_and_a_repeat_one() -> Outcome {
+async fn binding_costs_a_call_on_a_known_connection_one_round_trip() -> Outcome {
     let url = MariaDb::shared().await?.create_database("binding").await?;
     let proxy = Proxy::start(&url).await?;
-    let (locks, pool) = (patient("memory:").await?, MySqlPool::connect(&proxy.url(&url)).await?);
-    pay(&locks, &pool, "creates the tables", 0).await?;
-    for round_trips in [2, 1] {
+    let pool = MySqlPoolOptions::new().max_connections(1).connect(&proxy.url(&url)).await?;
+    let locks = patient("memory:").await?;
+    // These calls create the tables. Later calls on the connection advance the fence row with BEGIN.
+    for key in ["a", "b", "c"] {
+        pay(&locks, &pool, key, 0).await?;
+    }
+
+    for call in ["the first call", "the repeat"] {
         let bindings = proxy.count("SET @zklock_key");
         pay(&locks, &pool, "key", 0).await?;
-        // A call whose BEGIN has advanced the fence row binds nothing before its body.
-        assert!((1..=round_trips).contains(&bindings.seen()), "{} round trips", bindings.seen());
+        assert_eq!(bindings.seen(), 1, "{call}");
     }
     Ok(())
 }
